@@ -34,8 +34,8 @@ use crate::transition::{Course, Transition};
 use crate::work::files::FileWork;
 use crate::work::queries::Query;
 use crate::{
-    Action, Entry, Event, Failure, Followed, Heads, Ledger, NodeRevisions, Observed, PendingUpdate, Plan, Refusal,
-    Rest, Service, Settings, Situation,
+    Action, Entry, Event, Failure, Followed, Heads, Ledger, NodeRevisions, Observed, PendingUpdate, Refusal, Rest,
+    Service, Services, Settings, Situation,
 };
 
 pub struct Agent {
@@ -147,7 +147,7 @@ impl Agent {
     }
 
     /// Returns the accepted plan, as the last list has read it.
-    pub fn plan(&self) -> &Arc<Plan> {
+    pub fn plan(&self) -> &Arc<Services> {
         &self.memory.plan
     }
 

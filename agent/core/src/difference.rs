@@ -11,12 +11,12 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::{InstallEntry, Plan, Service};
+use crate::{InstallEntry, Service, Services};
 
 #[derive(Debug, Default)]
 pub(crate) struct Difference {
     /// The plan that the way leads to, and the withdrawn services as idle ones. So they are reloaded without their files.
-    pub(crate) plan: Arc<Plan>,
+    pub(crate) plan: Arc<Services>,
     /// The services whose declarations change in a way that they have to load, and those that come or go.
     pub(crate) redeclared: BTreeSet<String>,
     /// Whether any key changes.
@@ -30,7 +30,7 @@ pub(crate) struct Difference {
 
 impl Difference {
     /// `is_withdrawn` says of a service whether its former directories are taken back.
-    pub(crate) fn between(from: &Plan, to: &Plan, is_withdrawn: impl Fn(&str) -> bool) -> Self {
+    pub(crate) fn between(from: &Services, to: &Services, is_withdrawn: impl Fn(&str) -> bool) -> Self {
         let mut difference = Self::default();
         let mut services = to.services().to_vec();
         for old in from.managed() {

@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::migration::MigrationRecord;
-use crate::plan::is_same_unit;
-use crate::{Heads, MachinePath, Plan, Service};
+use crate::services::is_same_unit;
+use crate::{Heads, MachinePath, Service, Services};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -240,7 +240,7 @@ impl Footprint {
     }
 
     /// Whether a service has left the plan, and stays on the machine as it is.
-    pub(crate) fn is_kept(&self, service: &str, plan: &Plan) -> bool {
+    pub(crate) fn is_kept(&self, service: &str, plan: &Services) -> bool {
         let is_in_plan = plan.get(service).is_some_and(|service| service.is_managed() && !service.is_idle);
         !is_in_plan && self.settled.contains(service)
     }
@@ -266,7 +266,7 @@ impl Footprint {
     }
 
     /// Returns the running services that have a unit. An entry of `agent.toml` has those that it reloads.
-    pub(crate) fn users_of(&self, unit: &str, plan: &Plan) -> Vec<String> {
+    pub(crate) fn users_of(&self, unit: &str, plan: &Services) -> Vec<String> {
         let mut users = Vec::new();
         for service in plan.running() {
             let units = if service.is_managed() { self.units_of(service) } else { service.reloaded_units.clone() };
@@ -282,7 +282,7 @@ impl Footprint {
         self.displaced.contains_key(unit) || self.removed.values().any(|package| package.units.contains_key(unit))
     }
 
-    pub(crate) fn needs_unit(&self, unit: &str, plan: &Plan) -> bool {
+    pub(crate) fn needs_unit(&self, unit: &str, plan: &Services) -> bool {
         !self.users_of(unit, plan).is_empty()
     }
 }

@@ -1,9 +1,9 @@
 //! Decides what the node agent does next. State and an [`Event`] go in, and one [`Action`] comes out.
 //!
-//! A node has accepted [`NodeRevisions`]: the revisions that each of its services runs. They give it a [`Plan`]. Every
-//! change of the machine leads from one plan to another, forward or back, by a list of steps. The [`Agent`] chooses the
-//! next list, and `steps/mod.rs` has the lists. The driver stores the [`Ledger`], sends the report, performs the [`Work`]
-//! of one step, and returns what it has found.
+//! A node has accepted [`NodeRevisions`]: the revisions that each of its services runs. They give it a [`Services`].
+//! Every change of the machine leads from one plan to another, forward or back, by a list of steps. The [`Agent`]
+//! chooses the next list, and `steps/mod.rs` has the lists. The driver stores the [`Ledger`], sends the report,
+//! performs the [`Work`] of one step, and returns what it has found.
 //!
 //! Invariants:
 //! * The files of a service are always those of one target.
@@ -22,7 +22,6 @@ mod guess;
 mod ledger;
 mod migration;
 mod paths;
-mod plan;
 mod progress;
 mod protocol;
 mod pursuit;
@@ -31,6 +30,7 @@ mod refusal;
 mod report;
 mod returns;
 mod revisions;
+mod services;
 #[cfg(test)]
 mod simulation;
 mod steps;
@@ -47,13 +47,13 @@ pub use footprint::{Footprint, Installation, Permissions};
 pub use ledger::{Ledger, Unverified};
 pub use migration::Migration;
 pub use paths::{MachinePath, TreePath};
-pub use plan::{InstallEntry, OwnKeys, Plan, Service};
 pub use progress::Progress;
 pub use protocol::{Action, Followed, Observed, Rest, Settings, Situation, TrialResult};
 pub use record::{PendingUpdate, Record, RejectedTarget};
 pub use refusal::{Failure, Refusal};
 pub use report::AgentReport;
 pub use revisions::{Heads, NodeRevisions, Revisions};
+pub use services::{InstallEntry, OwnKeys, Service, Services};
 pub use time::Now;
 pub use transition::{Reverted, ServiceRevert};
 pub use way_back::{GRACE, WayBack};

@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use agent_core::work::files::{Compared, Comparison, Desired, Layers};
-use agent_core::{Event, Heads, InstallEntry, NodeRevisions, Plan, Refusal, Service, TreePath};
+use agent_core::{Event, Heads, InstallEntry, NodeRevisions, Refusal, Service, Services, TreePath};
 use config_documents::DocumentKind;
 use ec_client::update::UpdateError;
 use ec_wire::error::Chain;
@@ -256,7 +256,7 @@ pub(super) struct Planning<'a> {
     pub(super) spec: &'a NodeSpec,
     pub(super) from: &'a NodeRevisions,
     pub(super) to: &'a NodeRevisions,
-    pub(super) plan: &'a Plan,
+    pub(super) plan: &'a Services,
     pub(super) withdrawn: &'a [InstallEntry],
     pub(super) layers: &'a Layers,
     pub(super) changed: &'a BTreeSet<TreePath>,

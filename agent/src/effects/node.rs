@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use agent_core::work::node::{self, Expected, NodeWork};
-use agent_core::{Event, Plan, Service};
+use agent_core::{Event, Service, Services};
 use ec_daemon::os::files::write_atomic;
 use ec_wire::sync::locked;
 
@@ -37,7 +37,7 @@ impl Effects {
         Event::Done
     }
 
-    fn watch(&mut self, plan: &Plan) {
+    fn watch(&mut self, plan: &Services) {
         self.reporter.declare(&self.plans.declaring(plan.services()));
         for service in plan.services() {
             self.list_installed(service);

@@ -1,8 +1,8 @@
-//! Makes the core's [`Plan`] of the planner's, which has the node's real spec.
+//! Makes the core's [`Services`] of the planner's, which has the node's real spec.
 
 use std::sync::Arc;
 
-use agent_core::{Event, Heads, NodeRevisions, Plan, Refusal, Service};
+use agent_core::{Event, Heads, NodeRevisions, Refusal, Service, Services};
 use config_documents::recipes::system;
 use config_documents::{Files, FilesError, services};
 use config_plan::{LayerPath, PlanError, Planner, ServicePlan};
@@ -28,14 +28,14 @@ pub(super) struct Plans {
     local: Vec<Arc<Service>>,
     /// Present on a managed node.
     systems: Option<Vec<String>>,
-    known: Vec<(Heads, Arc<Plan>)>,
+    known: Vec<(Heads, Arc<Services>)>,
     /// A file of each service in the last tree. While it stays, no directory is listed to learn that it has files.
     samples: Vec<LayerPath>,
 }
 
 /// The plan of one tree.
 struct Read {
-    plan: Plan,
+    plan: Services,
     samples: Vec<LayerPath>,
     /// Why it is not known whether a service has files. It counts as one that has.
     doubt: Option<PlanError>,
@@ -56,8 +56,8 @@ impl Plans {
         self.systems.is_some() || self.local.iter().any(|service| !service.install.is_empty())
     }
 
-    fn local_plan(&self) -> Arc<Plan> {
-        Arc::new(Plan::new(self.local.clone()))
+    fn local_plan(&self) -> Arc<Services> {
+        Arc::new(Services::new(self.local.clone()))
     }
 }
 
@@ -75,12 +75,12 @@ impl Effects {
         is_strict: bool,
     ) -> Result<Event, UpdaterError> {
         if !is_managed {
-            return Ok(Event::Plan(self.plans.local_plan()));
+            return Ok(Event::Services(self.plans.local_plan()));
         }
         let mut plan = match self.plan_at(&revisions.revisions, is_strict).await? {
             Ok(plan) => plan,
             Err(error) if error.is_worth_retrying() => return Err(InstallError::Template(error).into()),
-            Err(_) if !is_strict => return Ok(Event::Plan(self.plans.local_plan())),
+            Err(_) if !is_strict => return Ok(Event::Services(self.plans.local_plan())),
             Err(mistake @ PlanError::Mistake(_)) => {
                 return Ok(Event::Refused(Refusal::new(mistake.to_string(), FailureCause::Change.into())));
             }
@@ -94,10 +94,14 @@ impl Effects {
             };
             plan = Arc::new(plan.with_held(name, &former));
         }
-        Ok(Event::Plan(plan))
+        Ok(Event::Services(plan))
     }
 
-    async fn plan_at(&mut self, heads: &Heads, is_strict: bool) -> Result<Result<Arc<Plan>, PlanError>, UpdaterError> {
+    async fn plan_at(
+        &mut self,
+        heads: &Heads,
+        is_strict: bool,
+    ) -> Result<Result<Arc<Services>, PlanError>, UpdaterError> {
         if heads.is_empty() {
             return Ok(Ok(self.plans.local_plan()));
         }
@@ -165,7 +169,7 @@ fn plan_of(
         }
         services.push(Arc::new(service));
     }
-    let mut plan = Plan::new(services);
+    let mut plan = Services::new(services);
     plan.layers.extend(planned.layers.iter().map(|layers| layers.directories().to_vec()));
     plan.metrics = planned.settings.metrics;
     plan.maintenance = planned.settings.maintenance;

@@ -32,7 +32,7 @@ impl Effects {
                 }
                 self.fetch(&from, &to, &ways_back, servers).await?
             }
-            Query::Plan { revisions, is_managed, is_strict } => {
+            Query::Services { revisions, is_managed, is_strict } => {
                 self.read_plan(&revisions, is_managed, is_strict).await?
             }
             Query::Changes(request) => Event::Changes(servers.changes(&self.tree.node, &request).await),

@@ -27,7 +27,7 @@ use super::access::{self, AccessError, FileState, Kind};
 use super::change::is_within;
 use super::inventory::{InstalledFile, Inventory, above, below};
 use super::kept::KeptContents;
-use super::originals::Former;
+use super::originals::OriginalFile;
 use super::origins::{Digest, Origins};
 use super::plan::{Change, ChangeSet, NotInstallable};
 use super::saved::Saved;
@@ -183,12 +183,12 @@ impl<'a> Decision<'a> {
     fn set_deleted(&mut self, path: &str, is_deleted: bool) {
         if let Some(former) = self.facts.inventory.former.get(path).filter(|former| former.is_deleted != is_deleted) {
             self.plan.earlier.former.insert(MachinePath::new(path), former.clone());
-            self.plan.inventory.former.insert(MachinePath::new(path), Former { is_deleted, ..former.clone() });
+            self.plan.inventory.former.insert(MachinePath::new(path), OriginalFile { is_deleted, ..former.clone() });
         }
     }
 
     /// The former file of a path, if the update brings it back.
-    fn returning(&self, path: &str) -> Option<&'a Former> {
+    fn returning(&self, path: &str) -> Option<&'a OriginalFile> {
         let former = self.facts.inventory.former.get(path).filter(|_| !self.facts.wanted.absent.contains_key(path))?;
         (brings_back(self.facts.undone, former) && !self.facts.is_needed_otherwise(path)).then_some(former)
     }
@@ -198,7 +198,7 @@ impl<'a> Decision<'a> {
         entry: &'a InstallEntry,
         path: &str,
         there: Option<FileState>,
-        former: &Former,
+        former: &OriginalFile,
         is_edited: bool,
     ) {
         self.set_former(path, None);
@@ -343,7 +343,7 @@ impl<'a> Decision<'a> {
             self.plan.earlier.former.insert(MachinePath::new(path), earlier.clone());
         }
         if let Some(state) = state {
-            let former = Former {
+            let former = OriginalFile {
                 state: state.clone(),
                 since: self.facts.revisions.clone(),
                 is_deleted: false,

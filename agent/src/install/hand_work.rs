@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use agent_core::work::files::Clash;
-use agent_core::{InstallEntry, MachinePath, Plan, Service};
+use agent_core::{InstallEntry, MachinePath, Service, Services};
 use config_documents::Files;
 use config_plan::preview::Content;
 use config_plan::templates::FILE_RULES;
@@ -27,7 +27,7 @@ type WantedFiles = BTreeMap<MachinePath, WantedFile>;
 
 impl Installer {
     /// Returns the services of a plan that have edited files.
-    pub(crate) fn edited_services(&mut self, plan: &Plan) -> BTreeSet<String> {
+    pub(crate) fn edited_services(&mut self, plan: &Services) -> BTreeSet<String> {
         let edited: BTreeSet<MachinePath> = self.edited().into_iter().collect();
         let has_edits = |entry: &InstallEntry| self.inventory.paths_of(entry).any(|path| edited.contains(path));
         plan.entries().into_iter().filter(has_edits).map(|entry| entry.service).collect()
@@ -37,7 +37,7 @@ impl Installer {
     pub(crate) fn hand_work(
         &mut self,
         service: &Service,
-        plan: &Plan,
+        plan: &Services,
         tree: &dyn Files,
         spec: &NodeSpec,
         query: &HandWorkQuery,
@@ -200,7 +200,12 @@ fn describe_takeover(work: &mut HandWork, waiting: &Waiting, wanted: &WantedFile
 }
 
 /// Returns the files of a service, and of those that install into its directories.
-fn wanted_beside(service: &Service, plan: &Plan, tree: &dyn Files, spec: &NodeSpec) -> Result<WantedFiles, Failure> {
+fn wanted_beside(
+    service: &Service,
+    plan: &Services,
+    tree: &dyn Files,
+    spec: &NodeSpec,
+) -> Result<WantedFiles, Failure> {
     let overlaps = |other: &InstallEntry| {
         let mut directories = service.install.iter().map(|own| &own.install.to);
         directories.any(|to| is_within(to, &other.install.to) || is_within(&other.install.to, to))

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::access::{FileState, NewDirectory};
 use super::lines::EditedFile;
-use super::originals::Former;
+use super::originals::OriginalFile;
 use crate::with_spare;
 
 pub(super) const FILE: &str = "installed.json";
@@ -29,7 +29,7 @@ pub(crate) struct Inventory {
     pub(crate) directories: BTreeSet<MachinePath>,
     /// What the machine had at a path before the agent first installed something there.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub(crate) former: BTreeMap<MachinePath, Former>,
+    pub(crate) former: BTreeMap<MachinePath, OriginalFile>,
     /// The directories whose places files have taken. They come back with their owners and modes.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) displaced: BTreeMap<MachinePath, Displaced>,

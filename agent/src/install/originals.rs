@@ -13,7 +13,7 @@ use super::wanted::WantedFile;
 
 /// A file or link of the machine. Its content is among the [saved](super::saved) files once it was replaced.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Former {
+pub(crate) struct OriginalFile {
     #[serde(flatten)]
     pub(crate) state: FileState,
     /// The revisions whose installation has displaced it.
@@ -26,7 +26,7 @@ pub(crate) struct Former {
     pub(crate) is_taken_over: bool,
 }
 
-impl Former {
+impl OriginalFile {
     /// Returns the state of a file that takes its place.
     pub(super) fn successor(&self, file: &WantedFile, entry: &InstallEntry) -> FileState {
         let inherited = self.inherited(file, entry);

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use agent_core::work::files::{Clash, OwnFile, OwnSearch};
-use agent_core::{Heads, InstallEntry, MachinePath, Plan, Service, TreePath};
+use agent_core::{Heads, InstallEntry, MachinePath, Service, Services, TreePath};
 use config_documents::schema::databases::role_of_password;
 use config_plan::templates::EXTENSION;
 
@@ -39,7 +39,7 @@ pub(super) struct Survey {
 pub(crate) struct Waiting {
     /// Those of the update.
     pub(crate) heads: Heads,
-    pub(crate) plan: Arc<Plan>,
+    pub(crate) plan: Arc<Services>,
     pub(super) files: Collisions,
     pub(super) outlasts_target: bool,
 }

@@ -11,14 +11,14 @@ use ec_wire::spec::{DeclaredBy, InstalledDirectory, NodeSpec};
 
 use super::InstallError;
 use super::inventory::Inventory;
-use super::originals::Former;
+use super::originals::OriginalFile;
 
 /// The services whose plans differ, each with what that would mean in a revert.
 pub(crate) type ChangedServices = BTreeMap<String, ServiceRevert>;
 
 /// Whether a file comes back when the reverts remove its successor. After a deletion it does only if they reach back to
 /// the commit that has displaced it.
-pub(super) fn brings_back(undone: &Undone, former: &Former) -> bool {
+pub(super) fn brings_back(undone: &Undone, former: &OriginalFile) -> bool {
     let is_reached = |(repo, after)| former.since.get(repo).is_some_and(|revision| after < revision);
     !former.is_deleted || undone.after.iter().any(is_reached)
 }

@@ -15,7 +15,7 @@ use super::InstallError;
 use super::access::{FileState, Kind, hash};
 use super::inventory::{AbsentFile, InstalledFile, Inventory, above, below};
 use super::lines::{EditedFile, Rule};
-use super::originals::Former;
+use super::originals::OriginalFile;
 use super::plan::NotInstallable;
 use super::secrets;
 use ec_client::ownership::{self, OwnershipError};
@@ -35,7 +35,7 @@ pub(crate) struct Wanted {
     /// Entries that return to the inventory, while their files stay as they are.
     pub(crate) recalled: BTreeMap<MachinePath, InstalledFile>,
     /// What the machine had at the paths of `recalled`.
-    pub(crate) recalled_former: BTreeMap<MachinePath, Former>,
+    pub(crate) recalled_former: BTreeMap<MachinePath, OriginalFile>,
     /// The edits that the undone update has forgotten.
     pub(crate) recalled_edits: BTreeMap<MachinePath, EditedFile>,
     /// Files that leave the inventory, and stay as they are: adopted ones on a way back, and those with `leave`.

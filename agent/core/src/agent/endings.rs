@@ -11,7 +11,9 @@ use crate::pursuit::{Pursuit, describe};
 use crate::revisions::target_at;
 use crate::steps::{End, Run, pending_update};
 use crate::transition::Course;
-use crate::{Action, Failure, NodeRevisions, Observed, PendingUpdate, Plan, Refusal, RejectedTarget, Rest, Service};
+use crate::{
+    Action, Failure, NodeRevisions, Observed, PendingUpdate, Refusal, RejectedTarget, Rest, Service, Services,
+};
 
 impl Agent {
     pub(super) fn end_transition(&mut self, run: Run, end: End, seen: &Observed) -> Action {
@@ -327,7 +329,7 @@ fn account_of_rollback(run: &Run) -> String {
 
 /// Returns the failed service, if this was the first installation of its containers. The rollback leaves it without
 /// files, so no `verify` runs, and it names no unit that the agent could watch.
-fn unverified_containers<'p>(failure: &Failure, tried: &'p Plan, restored: &Plan) -> Option<&'p str> {
+fn unverified_containers<'p>(failure: &Failure, tried: &'p Services, restored: &Services) -> Option<&'p str> {
     let service = tried.get(&failure.failed_command()?.service)?;
     (service.runs_containers() && !restored.runs(&service.name)).then_some(service.name.as_str())
 }
@@ -340,8 +342,8 @@ mod tests {
     #[test]
     fn only_first_installations_leave_containers_unverified() {
         let forum = Service { name: "forum".into(), reloading_recipe: Some("quadlet".into()), ..Service::default() };
-        let idle = Plan::new(vec![Arc::new(Service { is_idle: true, ..forum.clone() })]);
-        let tried = Plan::new(vec![Arc::new(forum)]);
+        let idle = Services::new(vec![Arc::new(Service { is_idle: true, ..forum.clone() })]);
+        let tried = Services::new(vec![Arc::new(forum)]);
         let failure = Failure::of_commands(String::new(), vec![failed_step("forum", "verify", String::new())]);
         assert_eq!(unverified_containers(&failure, &tried, &idle), Some("forum"));
         assert_eq!(unverified_containers(&failure, &tried, &tried), None);

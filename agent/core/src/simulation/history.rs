@@ -19,7 +19,7 @@ use ec_wire::spec::{DeclaredBy, DeclaredService};
 
 use crate::work::queries::Removal;
 use crate::{
-    Entry, Heads, InstallEntry, MachinePath, Migration, NodeRevisions, OwnKeys, Plan, Reverted, Service, TreePath,
+    Entry, Heads, InstallEntry, MachinePath, Migration, NodeRevisions, OwnKeys, Reverted, Service, Services, TreePath,
 };
 
 pub(super) const SERVICES: [&str; 5] = ["a", "b", "c", "d", "r"];
@@ -83,7 +83,7 @@ pub(super) struct Revision {
     pub(super) parts: BTreeMap<&'static str, Part>,
     /// For a revert: the revision before the commit that it undoes.
     pub(super) restores: Option<u64>,
-    plan: Arc<Plan>,
+    plan: Arc<Services>,
 }
 
 /// Revision 0 is empty.
@@ -126,7 +126,7 @@ impl History {
         let mut parts = self.at(self.head()).parts.clone();
         parts.extend(changes.iter().copied());
         let declared = parts.iter().filter(|(_, part)| part.is_declared);
-        let plan = Arc::new(Plan::new(declared.map(|(name, part)| service(name, *part)).collect()));
+        let plan = Arc::new(Services::new(declared.map(|(name, part)| service(name, *part)).collect()));
         self.0.push(Revision { parts, restores, plan });
     }
 
@@ -136,7 +136,7 @@ impl History {
         SERVICES.into_iter().filter(|name| planned(before, name) != planned(after, name)).collect()
     }
 
-    pub(super) fn plan(&self, revisions: &NodeRevisions) -> Arc<Plan> {
+    pub(super) fn plan(&self, revisions: &NodeRevisions) -> Arc<Services> {
         let mut plan = Arc::clone(&self.at(number(&revisions.revisions)).plan);
         for (name, held) in &revisions.held {
             plan = Arc::new(plan.with_held(name, &self.at(number(&held.runs)).plan));

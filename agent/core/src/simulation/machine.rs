@@ -462,8 +462,8 @@ fn answer(query: Query, servers: Servers<'_>) -> Event {
     let Servers { history, is_partial, broken } = servers;
     match query {
         Query::Fetch { from, to, ways_back, .. } => history.reverted(&from, number(&to.repos), &ways_back).into(),
-        Query::Plan { is_managed: false, .. } => Event::Plan(Arc::default()),
-        Query::Plan { revisions, .. } => history.plan(&revisions).into(),
+        Query::Services { is_managed: false, .. } => Event::Services(Arc::default()),
+        Query::Services { revisions, .. } => history.plan(&revisions).into(),
         Query::Changes(request) => {
             let partial = is_partial && broken != Some(Promise::Alone);
             Event::Changes(Some(NodeChanges { partial, commits: Some(history.commits(&request)) }))

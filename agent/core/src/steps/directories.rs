@@ -11,7 +11,7 @@ use super::{Context, Run, Step, prerequisites};
 use crate::footprint::TakenDirectory;
 use crate::transition::Course;
 use crate::work::prerequisites::AccountWork;
-use crate::{Event, MachinePath, Permissions, Plan, Service};
+use crate::{Event, MachinePath, Permissions, Service, Services};
 
 /// The file systems that are empty after every boot.
 const VOLATILE: [&str; 2] = ["/run/", "/dev/shm/"];
@@ -91,11 +91,11 @@ pub(super) fn settle(cx: &mut Context<'_>) -> Vec<Step> {
     steps
 }
 
-fn declared(plan: &Plan) -> impl Iterator<Item = &Directory> {
+fn declared(plan: &Services) -> impl Iterator<Item = &Directory> {
     plan.running().flat_map(|service| &service.prerequisites.directories)
 }
 
-fn is_in(taken: &TakenDirectory, plan: &Plan) -> bool {
+fn is_in(taken: &TakenDirectory, plan: &Services) -> bool {
     declared(plan).any(|directory| is_of(taken, directory))
 }
 

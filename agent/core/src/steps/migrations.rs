@@ -12,7 +12,7 @@ use super::setup::{describe, warn};
 use super::{Context, Step};
 use crate::migration::{MigrationRecord, MigrationState};
 use crate::transition::Course;
-use crate::{Migration, Plan};
+use crate::{Migration, Services};
 
 /// The records of a service. A revert further back than this does not name the migrations that have run.
 const REMEMBERED: usize = 32;
@@ -115,7 +115,7 @@ fn report(cx: &mut Context<'_>, service: &str, record: &MigrationRecord) {
     }
 }
 
-fn migrations_in(plan: &Plan, service: &str) -> BTreeSet<Migration> {
+fn migrations_in(plan: &Services, service: &str) -> BTreeSet<Migration> {
     let running = plan.get(service).filter(|service| !service.is_idle);
     running.map(|service| Migration::all_of(&service.prerequisites)).unwrap_or_default()
 }

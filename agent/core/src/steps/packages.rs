@@ -9,7 +9,7 @@ use std::sync::Arc;
 use ec_wire::ReportState;
 
 use super::{Context, Step, prerequisites, replaced};
-use crate::plan::is_same_unit;
+use crate::services::is_same_unit;
 use crate::transition::Course;
 use crate::work::prerequisites::{
     Brought, InstalledVersion, LackingPackage, Obstacle, Order, PackageWork, Removals, Represented,

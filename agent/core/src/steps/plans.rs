@@ -15,11 +15,11 @@ use crate::ties::{self, ServiceTies, Survey};
 use crate::transition::{Course, Transition};
 use crate::work::node::NodeWork;
 use crate::work::queries::Query;
-use crate::{Event, Footprint, Heads, NodeRevisions, Plan, Progress, Work};
+use crate::{Event, Footprint, Heads, NodeRevisions, Progress, Services, Work};
 
 /// Makes the accepted plan that of the list, and has its services probed.
 pub(crate) fn read_accepted(cx: &mut Context<'_>) -> Vec<Step> {
-    vec![Step::of_node(accepted_plan(cx, cx.ledger.accepted())).then(|cx, plan: Arc<Plan>| {
+    vec![Step::of_node(accepted_plan(cx, cx.ledger.accepted())).then(|cx, plan: Arc<Services>| {
         cx.run.from = Arc::clone(&plan);
         cx.run.to = Arc::clone(&plan);
         cx.run.difference.plan = Arc::clone(&plan);
@@ -44,7 +44,7 @@ pub(super) fn read_to(cx: &mut Context<'_>) -> Vec<Step> {
     let revisions = cx.run.transition.to.clone();
     let query = match cx.run.course() {
         Course::Update | Course::Trial => {
-            Query::Plan { revisions, is_managed: cx.memory.settings.is_managed, is_strict: true }
+            Query::Services { revisions, is_managed: cx.memory.settings.is_managed, is_strict: true }
         }
         Course::Rollback if !cx.run.transition.is_partial => accepted_plan(cx, cx.ledger.accepted()),
         Course::Resume | Course::Rollback | Course::Return => cleared_plan(cx, revisions),
@@ -138,7 +138,7 @@ fn survey_up_to(committed: Heads, target: Heads) -> Vec<Step> {
         let running = cx.ledger.way_back.running(cx.ledger.accepted());
         let request = ties::request(&running, &committed);
         let revisions = NodeRevisions::whole(target);
-        let plan = Query::Plan { revisions, is_managed: cx.memory.settings.is_managed, is_strict: false };
+        let plan = Query::Services { revisions, is_managed: cx.memory.settings.is_managed, is_strict: false };
         vec![
             Step::of_node(plan).found(|cx, plan| cx.run.to = plan),
             Step::of_node(Query::Changes(request)).found(|cx, changes: Option<NodeChanges>| {
@@ -150,7 +150,7 @@ fn survey_up_to(committed: Heads, target: Heads) -> Vec<Step> {
     vec![Step::listing("", ask)]
 }
 
-fn survey_of(changes: NodeChanges, accepted: &Plan, desired: &Plan, footprint: &Footprint) -> Survey {
+fn survey_of(changes: NodeChanges, accepted: &Services, desired: &Services, footprint: &Footprint) -> Survey {
     let mut services: BTreeMap<String, ServiceTies> = BTreeMap::new();
     for service in accepted.services().iter().chain(desired.services()) {
         let ties = services.entry(service.name.clone()).or_default();
@@ -169,11 +169,11 @@ fn is_one_commit(transition: &Transition) -> bool {
 }
 
 fn accepted_plan(cx: &Context<'_>, revisions: NodeRevisions) -> Query {
-    Query::Plan { revisions, is_managed: cx.ledger.footprint.is_active, is_strict: false }
+    Query::Services { revisions, is_managed: cx.ledger.footprint.is_active, is_strict: false }
 }
 
 /// Asks for the plan of revisions that a transition has begun with.
 fn cleared_plan(cx: &Context<'_>, revisions: NodeRevisions) -> Query {
     let is_managed = cx.memory.settings.is_managed && cx.ledger.footprint.is_cleared(&revisions.revisions);
-    Query::Plan { revisions, is_managed, is_strict: false }
+    Query::Services { revisions, is_managed, is_strict: false }
 }

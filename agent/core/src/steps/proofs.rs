@@ -12,7 +12,7 @@ use super::loading::{command, fail_step, loading, undoes};
 use super::{Context, Step};
 use crate::refusal::warning_step;
 use crate::work::commands::{CommandKind, Proof, Ran};
-use crate::{Cause, Discrepancy, InstallEntry, Plan, Service};
+use crate::{Cause, Discrepancy, InstallEntry, Service, Services};
 
 /// Finds what is wrong already, while the former files are in place.
 pub(super) fn take_baselines(cx: &mut Context<'_>) -> Vec<Step> {
@@ -152,7 +152,7 @@ fn of_program(recipe: &str, entries: Vec<InstallEntry>) -> Proof {
     Proof { recipe: recipe.to_owned(), entries, shared_directory, units: BTreeSet::new() }
 }
 
-fn of_units(cx: &Context<'_>, plan: &Plan, entries: Vec<InstallEntry>) -> Proof {
+fn of_units(cx: &Context<'_>, plan: &Services, entries: Vec<InstallEntry>) -> Proof {
     let units = plan.running().flat_map(|service| cx.ledger.footprint.known_units(service)).collect();
     Proof { recipe: Proof::OF_UNITS.to_owned(), entries, shared_directory: Some("/etc/systemd/system"), units }
 }

@@ -16,7 +16,7 @@ use crate::footprint::Intent;
 use crate::transition::Course;
 use crate::work::prerequisites::{InstalledVersion, LackingPackage, Obstacle, Order, PackageWork};
 use crate::work::units::{UnitState, UnitWork, Verb, is_trigger};
-use crate::{Event, Footprint, Plan, Service};
+use crate::{Event, Footprint, Service, Services};
 
 /// Finds the packages that an update removes, refuses a harmful removal, and downloads them.
 pub(super) fn prepare(cx: &mut Context<'_>) -> Vec<Step> {
@@ -217,7 +217,7 @@ fn service_of_first(footprint: &Footprint, names: &[String]) -> Option<String> {
     names.first().map(|name| footprint.removed[name].service.clone())
 }
 
-fn order_of(packages: Vec<String>, plan: &Plan) -> Order {
+fn order_of(packages: Vec<String>, plan: &Services) -> Order {
     Order { packages, fixed: plan.packages(), ..Order::default() }
 }
 
@@ -247,7 +247,7 @@ pub(super) fn settle(cx: &mut Context<'_>) -> Vec<Step> {
 }
 
 /// Returns the removed packages that have to come back.
-pub(super) fn owed(footprint: &Footprint, plan: &Plan) -> Vec<String> {
+pub(super) fn owed(footprint: &Footprint, plan: &Services) -> Vec<String> {
     let still_removed = plan.removed_packages();
     let mut names = Vec::new();
     for (name, package) in footprint.removed.iter().filter(|(name, _)| !still_removed.contains(*name)) {

@@ -7,10 +7,10 @@ use std::collections::BTreeSet;
 
 use super::{Context, Step, loading, package_warnings, packages};
 use crate::footprint::Displaced;
-use crate::plan::is_same_unit;
+use crate::services::is_same_unit;
 use crate::work::prerequisites::{Order, PackageWork, Removals};
 use crate::work::units::{UnitState, UnitWork, Verb, is_trigger};
-use crate::{Footprint, Plan, Service};
+use crate::{Footprint, Service, Services};
 
 /// Their units run on until the service starts, because no maintainer script can stop them.
 pub(super) fn note_packages(footprint: &mut Footprint, service: &str, removals: Removals) {
@@ -21,7 +21,7 @@ pub(super) fn note_packages(footprint: &mut Footprint, service: &str, removals: 
 }
 
 /// Keeps a package away that has left for a conflict, and whose entry in `removes` is deleted from the plan `former`.
-pub(super) fn forget_package(footprint: &mut Footprint, package: &str, former: &Plan) {
+pub(super) fn forget_package(footprint: &mut Footprint, package: &str, former: &Services) {
     for service in former.managed() {
         let replaces = &service.prerequisites.replaces;
         let Some(replacement) = footprint.replacements.get_mut(&service.name) else { continue };
@@ -161,12 +161,12 @@ pub(super) fn restore(cx: &mut Context<'_>) -> Vec<Step> {
 }
 
 /// Whether what has given way to a service has to come back.
-pub(super) fn is_owed(footprint: &Footprint, service: &str, plan: &Plan) -> bool {
+pub(super) fn is_owed(footprint: &Footprint, service: &str, plan: &Services) -> bool {
     let is_local = plan.get(service).is_some_and(|service| !service.is_managed());
     !footprint.is_kept(service, plan) && !is_local && heir_of(footprint, service, plan).is_none()
 }
 
-fn restore_packages(footprint: &Footprint, service: &str, plan: &Plan) -> Vec<Step> {
+fn restore_packages(footprint: &Footprint, service: &str, plan: &Services) -> Vec<Step> {
     let Some(replacement) = footprint.replacements.get(service) else { return Vec::new() };
     let fixed = plan.packages();
     let packages = owed_packages(footprint, service, plan);
@@ -186,13 +186,13 @@ fn restore_packages(footprint: &Footprint, service: &str, plan: &Plan) -> Vec<St
 }
 
 /// Returns the packages that have given way to a service, without those that the plan removes.
-fn owed_packages(footprint: &Footprint, service: &str, plan: &Plan) -> Vec<String> {
+fn owed_packages(footprint: &Footprint, service: &str, plan: &Services) -> Vec<String> {
     let Some(replacement) = footprint.replacements.get(service) else { return Vec::new() };
     replacement.removed.difference(&plan.removed_packages()).cloned().collect()
 }
 
 /// Follows [`restore_packages`]. If some packages stay away, so do their units.
-fn restore_their_units(footprint: &Footprint, service: String, plan: &Plan) -> Vec<Step> {
+fn restore_their_units(footprint: &Footprint, service: String, plan: &Services) -> Vec<Step> {
     let owed = owed_packages(footprint, &service, plan);
     if footprint.replacements.get(&service).is_none_or(|replacement| replacement.removed.len() == owed.len()) {
         return vec![Step::listing("", move |cx| {
@@ -244,7 +244,7 @@ pub(super) fn restore_unit(name: &str, unit: &Displaced) -> Vec<Step> {
 }
 
 /// Returns a service that replaces or removes what one has replaced: that one itself, or another after a rename.
-fn heir_of(footprint: &Footprint, gone: &str, plan: &Plan) -> Option<String> {
+fn heir_of(footprint: &Footprint, gone: &str, plan: &Services) -> Option<String> {
     let mut replaced: Vec<&String> =
         footprint.replacements.get(gone).into_iter().flat_map(|one| &one.removed).collect();
     let remover = plan.managed().find(|one| one.prerequisites.removes.iter().any(|name| replaced.contains(&name)));

@@ -20,8 +20,8 @@ use crate::ties::Survey;
 use crate::transition::{Course, Transition};
 use crate::work::files::{Compared, FileWork, Takeover};
 use crate::{
-    Discrepancy, Entry, Event, Failure, Footprint, Ledger, NodeRevisions, Observed, Plan, Progress, Refusal, Service,
-    Settings, Work,
+    Discrepancy, Entry, Event, Failure, Footprint, Ledger, NodeRevisions, Observed, Progress, Refusal, Service,
+    Services, Settings, Work,
 };
 
 pub(crate) struct Step {
@@ -49,7 +49,7 @@ pub(crate) struct Context<'a> {
 pub(crate) struct Memory {
     pub(crate) settings: Settings,
     /// The accepted plan.
-    pub(crate) plan: Arc<Plan>,
+    pub(crate) plan: Arc<Services>,
     pub(crate) failed_plans: FailedPlans,
     /// When each service last got new files, or was started with them. The first change of a burst is applied at once, and
     /// the others together.
@@ -93,8 +93,8 @@ pub(crate) struct Run {
     awaited: Option<Then>,
     end: Option<End>,
 
-    pub(crate) from: Arc<Plan>,
-    pub(crate) to: Arc<Plan>,
+    pub(crate) from: Arc<Services>,
+    pub(crate) to: Arc<Services>,
     pub(crate) difference: Difference,
     /// The servers have cleared `to` anew. True if they judge all later commits with its services.
     pub(crate) clearance: Option<bool>,
@@ -335,7 +335,7 @@ impl Context<'_> {
     }
 
     /// Returns the services that count while the list runs.
-    pub(crate) fn plan(&self) -> Arc<Plan> {
+    pub(crate) fn plan(&self) -> Arc<Services> {
         Arc::clone(&self.run.difference.plan)
     }
 }

@@ -10,8 +10,8 @@ use ec_wire::name_lists::many_names;
 
 use super::{Context, Step};
 use crate::Service;
-use crate::plan::is_same_unit;
 use crate::refusal::warning_step;
+use crate::services::is_same_unit;
 use crate::work::files::Takeover;
 use crate::work::units::{UnitState, UnitWork};
 

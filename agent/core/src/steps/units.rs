@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 
 use super::{Context, Step, addresses, takeover};
 use crate::footprint::ClaimedUnit;
-use crate::plan::is_same_unit;
 use crate::refusal::warning_step;
+use crate::services::is_same_unit;
 use crate::transition::Course;
 use crate::work::files::FileWork;
 use crate::work::units::{AffectedUnits, FirewallWork, UnitState, UnitWork, Verb, is_firewall, is_trigger};

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Heads, InstallEntry, MachinePath, NodeRevisions, Plan, Revisions, TreePath};
+use crate::{Heads, InstallEntry, MachinePath, NodeRevisions, Revisions, Services, TreePath};
 
 #[derive(Debug)]
 pub enum FileWork {
@@ -70,8 +70,8 @@ pub enum Share {
 pub struct Comparison {
     pub from: NodeRevisions,
     pub to: NodeRevisions,
-    pub former: Arc<Plan>,
-    pub plan: Arc<Plan>,
+    pub former: Arc<Services>,
+    pub plan: Arc<Services>,
     /// Former entries whose files leave.
     pub withdrawn: Vec<InstallEntry>,
     pub desired: Desired,
@@ -83,7 +83,7 @@ pub struct Comparison {
 pub struct OwnSearch {
     pub from: NodeRevisions,
     pub to: NodeRevisions,
-    pub plan: Arc<Plan>,
+    pub plan: Arc<Services>,
     pub layers: Layers,
     /// The files of `sources` that the agent has written.
     pub sources: BTreeSet<MachinePath>,

@@ -27,7 +27,7 @@ use self::prerequisites::{
 };
 use self::queries::{Query, Removal};
 use self::units::{UnitState, UnitWork};
-use crate::{Installation, MachinePath, Permissions, Plan, Refusal, Reverted};
+use crate::{Installation, MachinePath, Permissions, Refusal, Reverted, Services};
 
 /// Makes an enum whose variants each wrap one type, and converts from these types.
 macro_rules! kinds {
@@ -76,7 +76,7 @@ kinds! {
         Answer(bool),
         Names(BTreeSet<String>),
         Remarks(Vec<String>),
-        Plan(Arc<Plan>),
+        Services(Arc<Services>),
         Reverted(Reverted),
         Changes(Option<NodeChanges>),
         Clearance(Clearance),

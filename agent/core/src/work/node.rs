@@ -8,12 +8,12 @@ use config_documents::schema::downloads::Download;
 use config_documents::services::{MaintenanceCommand, Metrics};
 
 use super::commands::Proof;
-use crate::{Heads, MachinePath, Plan};
+use crate::{Heads, MachinePath, Services};
 
 #[derive(Debug)]
 pub enum NodeWork {
     /// Declares these services to the servers, and probes them.
-    Watch(Arc<Plan>),
+    Watch(Arc<Services>),
     /// Probes these services now. Answer: those that are failing already, or fail `health_fall` times in a row.
     Probe(BTreeSet<String>),
     /// By service: the change that its `health` has to confirm. `None` ends a probation.

@@ -10,8 +10,9 @@ pub enum Query {
     /// Fetches the objects of a target, and finds its reverts. Answer: [`Reverted`](crate::Reverted). It is postponed if
     /// the target is outdated.
     Fetch { from: NodeRevisions, to: Target, applied_serial: u64, ways_back: Vec<Entry> },
-    /// Answer: the [`Plan`](crate::Plan). A tree that cannot be used declares nothing, unless `is_strict` asks for a refusal.
-    Plan { revisions: NodeRevisions, is_managed: bool, is_strict: bool },
+    /// Answer: the [`Services`](crate::Services). A tree that cannot be used declares nothing, unless `is_strict` asks
+    /// for a refusal.
+    Services { revisions: NodeRevisions, is_managed: bool, is_strict: bool },
     /// Asks which commit changes which service. Answer: `None` if no server has answered.
     Changes(ChangesRequest),
     /// Answer: the names of the services whose plans differ. The working copy counts as one.

@@ -1,6 +1,6 @@
 //! Work on systemd's units, and on the tables of the firewall, whose unit affects those of other programs.
 
-use crate::plan::is_same_unit;
+use crate::services::is_same_unit;
 
 #[derive(Debug)]
 pub enum UnitWork {

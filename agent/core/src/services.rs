@@ -18,7 +18,7 @@ use ec_wire::spec::{DeclaredBy, DeclaredService};
 use crate::{MachinePath, TreePath};
 
 #[derive(Clone, Debug, Default)]
-pub struct Plan {
+pub struct Services {
     /// In the order of their reloads.
     services: Vec<Arc<Service>>,
     /// The node's layers in each tree that a service of `services.toml` comes from.
@@ -111,7 +111,7 @@ impl InstallEntry {
     }
 }
 
-impl Plan {
+impl Services {
     /// Orders the services as `after` asks. A cycle across `agent.toml` and `services.toml` keeps the given order.
     pub fn new(services: Vec<Arc<Service>>) -> Self {
         let keys: Vec<_> = services.iter().map(|service| (service.name.as_str(), service.after.as_slice())).collect();
