@@ -9,10 +9,9 @@ use std::path::{Path, PathBuf};
 use config_documents::load_local;
 use config_documents::schema::boot::Boot;
 use ec_daemon::command_line::Failure;
+use ec_daemon::os::toml_keys::{Value, with_keys};
 use ec_daemon::os::{files, node_files};
 use ec_wire::ServerUrl;
-use toml::Value;
-use toml::de::DeTable;
 
 use super::{NewNode, note};
 
@@ -35,10 +34,10 @@ impl Settings {
         check_boot(&boot, &node.name)?;
         files::create_dirs(&node.config, 0o755).map_err(|error| Failure::of(&error))?;
         let existing = if node.replaces_own_files { "replace" } else { "keep" };
-        let servers: Vec<&str> = servers.iter().map(ServerUrl::as_str).collect();
+        let servers: Value = servers.iter().map(ServerUrl::as_str).collect();
         let mut settings = Self { replaced: Vec::new() };
-        settings.set(&node.config.join("agent.toml"), &[("existing", existing.into())])?;
-        settings.set(&boot, &[("managed", true.into()), ("servers", servers.into())])?;
+        settings.set(&node.config.join("agent.toml"), &[("existing", Some(existing.into()))])?;
+        settings.set(&boot, &[("servers", Some(servers)), ("managed", Some(true.into()))])?;
         Ok(settings)
     }
 
@@ -46,14 +45,11 @@ impl Settings {
         self.replaced.clear();
     }
 
-    fn set(&mut self, path: &Path, keys: &[(&str, Value)]) -> Result<(), Failure> {
+    fn set(&mut self, path: &Path, keys: &[(&str, Option<Value>)]) -> Result<(), Failure> {
         let former =
             FormerFile::read(path).map_err(|error| Failure::new(format!("cannot read {}: {error}", path.display())))?;
-        let mut text = former.text.clone().unwrap_or_default();
-        for (key, value) in keys {
-            text = with_key(&text, key, value)
-                .map_err(|error| Failure::new(format!("{} is invalid: {}", path.display(), error.message())))?;
-        }
+        let text = with_keys(former.text.as_deref().unwrap_or_default(), keys)
+            .map_err(|error| Failure::new(format!("{} is invalid: {error}", path.display())))?;
         files::write_atomic(&former.path, text.as_bytes(), former.mode).map_err(|error| Failure::of(&error))?;
         self.replaced.push(former);
         Ok(())
@@ -96,15 +92,4 @@ fn check_boot(path: &Path, node: &str) -> Result<(), Failure> {
             .hint(format!("remove that line, or add --node {named}"))),
         None => Ok(()),
     }
-}
-
-/// Sets a top-level key. A new key comes first, because at the end it would belong to the last table.
-fn with_key(text: &str, key: &str, value: &Value) -> Result<String, toml::de::Error> {
-    let table = DeTable::parse(text)?.into_inner();
-    let Some((_, present)) = table.iter().find(|(name, _)| name.get_ref() == key) else {
-        return Ok(format!("{key} = {value}\n{text}"));
-    };
-    let mut text = text.to_owned();
-    text.replace_range(present.span(), &value.to_string());
-    Ok(text)
 }

@@ -6,7 +6,7 @@ use ec_daemon::identity::{Fingerprint, are_later_cas_of_cluster};
 use ec_daemon::os::files;
 use ec_wire::LOGIN_TOKEN_PREFIX;
 
-use super::login::stored::issuer_file;
+use super::login::stored::{edit, issuer_file};
 use crate::client::ConfigClient;
 use crate::connect::Access;
 use crate::context::Context;
@@ -104,17 +104,10 @@ fn other_cluster(client: &ConfigClient, why: &str) -> CommandError {
 
 /// The key goes first, because all commands fail while it names a missing file.
 fn forget(config: &Path, token_file: &Path) -> Result<(), CommandError> {
-    let text = files::read_text(config).map_err(|source| CommandError::io("read", config, source))?;
-    let kept: String = text.split_inclusive('\n').filter(|line| !names_token_file(line)).collect();
-    files::write_atomic(config, kept.as_bytes(), 0o600)
-        .map_err(|error| CommandError::caused_by(format!("{} cannot be written", config.display()), error))?;
+    edit(config, &[("token_file", None)])?;
     for file in [token_file.to_owned(), issuer_file(token_file)] {
         files::remove(&file)
             .map_err(|error| CommandError::caused_by(format!("{} cannot be removed", file.display()), error))?;
     }
     Ok(())
-}
-
-fn names_token_file(line: &str) -> bool {
-    line.parse::<toml::Table>().is_ok_and(|table| table.contains_key("token_file"))
 }

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use ec_daemon::os::files;
+use ec_daemon::os::toml_keys::{Value, with_keys};
 use ec_wire::ServerUrl;
 
 use crate::client::ConfigClient;
@@ -45,7 +46,7 @@ impl LoginFiles {
         write(&issuer_file(&self.token), client.ca_pem(), 0o600)?;
         write(&self.token, &format!("{token}\n"), 0o600)?;
         if !self.is_token_named {
-            self.prepend(&format!("token_file = \"{TOKEN}\"\n"))?;
+            edit(&self.config, &[("token_file", Some(TOKEN.into()))])?;
         }
         cx.keep_named_proxy(&self.config)
     }
@@ -55,10 +56,10 @@ impl LoginFiles {
         self.create_directory()?;
         write(&self.config.with_file_name(CA), ca_pem, 0o644)?;
         let servers = match servers {
-            [server] => toml::Value::from(server.as_str()),
-            _ => toml::Value::from(servers.iter().map(ServerUrl::as_str).collect::<Vec<_>>()),
+            [server] => Value::from(server.as_str()),
+            _ => servers.iter().map(ServerUrl::as_str).collect(),
         };
-        self.prepend(&format!("server = {servers}\nca = \"{CA}\"\n"))
+        edit(&self.config, &[("server", Some(servers)), ("ca", Some(CA.into()))])
     }
 
     pub(crate) fn create_directory(&self) -> Result<(), CommandError> {
@@ -66,14 +67,13 @@ impl LoginFiles {
         files::create_dirs(directory, 0o700)
             .map_err(|error| CommandError::caused_by(format!("{} cannot be created", directory.display()), error))
     }
+}
 
-    fn prepend(&self, lines: &str) -> Result<(), CommandError> {
-        let mut text = lines.to_owned();
-        if self.config.exists() {
-            text += &files::read_text(&self.config).map_err(|source| CommandError::io("read", &self.config, source))?;
-        }
-        write(&self.config, &text, 0o600)
-    }
+/// Sets or removes keys of `eccfg.toml`, which need not exist.
+pub(crate) fn edit(config: &Path, keys: &[(&str, Option<Value>)]) -> Result<(), CommandError> {
+    let text = if config.exists() { files::read_text(config) } else { Ok(String::new()) };
+    let text = text.and_then(|text| with_keys(&text, keys));
+    write(config, &text.map_err(|source| CommandError::io("read", config, source))?, 0o600)
 }
 
 /// The file with the CA of the cluster that has issued a login's token. `eccfg.toml` may name no CA, or another one.

@@ -17,4 +17,5 @@ pub mod program_error;
 pub mod service_manager;
 pub mod shutdown;
 pub mod sockets;
+pub mod toml_keys;
 pub mod watch_dir;

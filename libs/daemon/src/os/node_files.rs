@@ -18,6 +18,7 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use crate::os::files::{self, FileError};
+use crate::os::toml_keys::{Value, with_keys};
 use ec_wire::error::Chain;
 
 /// The default directory of the node-local files.
@@ -50,11 +51,9 @@ fn named_dir() -> Option<OsString> {
 /// Writes `boot.toml` with the servers to follow, unless it exists. Returns a note for the user where the file
 /// is not the one that the next command needs.
 pub fn write_boot(dir: &Path, servers: &[String]) -> Option<String> {
-    let servers: Vec<String> = servers.iter().map(|server| quoted(server)).collect();
-    let text = format!(
-        "# How this node follows the configuration. Never read from a repository.\nservers = [{}]\n",
-        servers.join(", ")
-    );
+    let servers = Value::from_iter(servers);
+    let text =
+        format!("# How this node follows the configuration. Never read from a repository.\nservers = {servers}\n");
     write_once(&dir.join(BOOT), &text, 0o644)
 }
 
@@ -63,12 +62,10 @@ pub fn set_managed(dir: &Path) -> Option<String> {
     let path = dir.join(BOOT);
     let written = || -> Result<(), FileError> {
         let present = files::read_limited(&path, LIMIT_BYTES)?.unwrap_or_default();
-        let present = String::from_utf8_lossy(&present);
-        // The file has no tables, so a key may stand at its end.
-        let others = present.lines().filter(|line| line.split('=').next().map(str::trim) != Some("managed"));
-        let lines: Vec<&str> = others.chain(["managed = true\n"]).collect();
+        let text = with_keys(&String::from_utf8_lossy(&present), &[("managed", Some(true.into()))]);
+        let text = text.map_err(FileError::io("edit", &path))?;
         files::create_dirs(dir, 0o755)?;
-        files::write_atomic(&path, lines.join("\n").as_bytes(), 0o644)
+        files::write_atomic(&path, text.as_bytes(), 0o644)
     };
     written().err().map(|error| format!("this machine is not managed: {}", Chain(&error)))
 }
@@ -77,14 +74,10 @@ pub fn set_managed(dir: &Path) -> Option<String> {
 pub fn write_login(dir: &Path, username: &str, password_file: &Path) -> Option<String> {
     let text = format!(
         "# The login of eccfg on this machine, for those who may read this file.\nusername = {}\npassword_file = {}\n",
-        quoted(username),
-        quoted(&password_file.to_string_lossy())
+        Value::from(username),
+        Value::from(&*password_file.to_string_lossy())
     );
     write_once(&dir.join(ECCFG), &text, 0o600)
-}
-
-fn quoted(text: &str) -> String {
-    toml::Value::String(text.to_owned()).to_string()
 }
 
 fn write_once(path: &Path, text: &str, mode: u32) -> Option<String> {

@@ -33,6 +33,7 @@ pub(crate) use self::relay::{Keepalive, Relay};
 pub use self::tunnel::TunnelError;
 use crate::os::files::{self, FileError};
 use crate::os::node_files::BOOT;
+use crate::os::toml_keys::with_keys;
 
 /// The variable that stands in for `--proxy`.
 pub const VARIABLE: &str = "ECCFG_PROXY";
@@ -201,19 +202,14 @@ pub fn store_for_machine(config: &Path) -> Result<(), ProxyError> {
 /// Replaces the keys `proxy` and `proxy_password_file` in `boot.toml` or `eccfg.toml`. The password gets a file of its
 /// own in the same directory.
 pub fn store(settings: &Path, proxy: Option<&Proxy>) -> Result<(), ProxyError> {
-    let former = match files::read_text(settings) {
-        Ok(text) => text,
-        Err(source) => return Err(LocalError::Read { path: settings.to_owned(), source }.into()),
-    };
-    // These documents have no tables, so a key may stand at the end.
-    let mut text: String = former.lines().filter(|line| !is_proxy_line(line)).flat_map(|line| [line, "\n"]).collect();
     let url = proxy.map_or_else(|| NONE.to_owned(), Proxy::to_string);
-    text.push_str(&format!("proxy = {}\n", toml::Value::from(url)));
-    let password_file = settings.with_file_name(PASSWORD_FILE);
     let password = proxy.and_then(|proxy| proxy.password.as_ref());
+    let keys = [("proxy", Some(url.into())), ("proxy_password_file", password.map(|_| PASSWORD_FILE.into()))];
+    let text = files::read_text(settings).and_then(|text| with_keys(&text, &keys));
+    let text = text.map_err(|source| LocalError::Read { path: settings.to_owned(), source })?;
+    let password_file = settings.with_file_name(PASSWORD_FILE);
     if let Some(password) = password {
         files::write_atomic(&password_file, password.as_bytes(), 0o600)?;
-        text.push_str(&format!("proxy_password_file = \"{PASSWORD_FILE}\"\n"));
     }
 
     // A link stays a link.
@@ -251,11 +247,6 @@ fn could_not_connect(error: &ClientError) -> bool {
         ClientError::Unreachable { attempts } => attempts.iter().all(|attempt| could_not_connect(&attempt.error)),
         _ => false,
     }
-}
-
-fn is_proxy_line(line: &str) -> bool {
-    let key = line.split_once('=').map(|(key, _)| key.trim().trim_matches(['"', '\'']));
-    matches!(key, Some("proxy" | "proxy_password_file"))
 }
 
 fn read_password(path: &Path) -> Result<Zeroizing<String>, ProxyError> {
