@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use ec_wire::backoff::Backoff;
 use ec_wire::changes::{CommitEffect, WORKING_COPY};
 use ec_wire::{ReportState, StepReport, Target, Timers};
 
@@ -13,8 +14,7 @@ use crate::ties::{Refusals, Split, Survey, Ties};
 use crate::{Entry, Failure, Followed, Heads, Ledger, NodeRevisions, Observed, Refusal, Reverted, is_owed};
 
 /// The pause before the servers are asked again what ties the services. It doubles with each question without an answer.
-const FIRST_PAUSE: Duration = Duration::from_secs(5);
-const LONGEST_PAUSE: Duration = Duration::from_secs(60);
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(60));
 
 #[derive(Debug)]
 pub(crate) struct Pursuit {
@@ -66,7 +66,7 @@ impl Pursuit {
             affected: BTreeSet::new(),
             survey: None,
             paused_until: None,
-            pause: FIRST_PAUSE,
+            pause: BACKOFF.step_after(None),
             without_edits: BTreeSet::new(),
             is_rejected: false,
             has_tried: false,
@@ -183,7 +183,7 @@ impl Pursuit {
     /// Takes the servers' answer. Without one, it pauses.
     pub(crate) fn set_survey(&mut self, survey: Option<Survey>, now: Instant) {
         self.paused_until = survey.is_none().then(|| now + self.pause);
-        self.pause = LONGEST_PAUSE.min(self.pause * 2);
+        self.pause = BACKOFF.step_after(Some(self.pause));
         self.survey = survey;
     }
 

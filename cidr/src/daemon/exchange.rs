@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use config_documents::schema::cidr::Across;
+use ec_wire::backoff::Backoff;
 use ec_wire::error::Chain;
 use ec_wire::sync::blocking;
 use serde::{Deserialize, Serialize};
@@ -89,7 +90,7 @@ pub async fn run(service: Arc<Service>, stop: CancellationToken) {
 
 /// Waits before the next request to a node, longer after each failure.
 fn pause(delay: &mut Duration, has_failed: bool) -> impl Future<Output = ()> + use<> {
-    *delay = if has_failed { (*delay * 2).min(MAX_RETRY) } else { REQUEST_INTERVAL };
+    *delay = Backoff::new(REQUEST_INTERVAL, MAX_RETRY).step_after(has_failed.then_some(*delay));
     tokio::time::sleep(*delay)
 }
 

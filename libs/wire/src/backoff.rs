@@ -13,7 +13,7 @@ pub struct Backoff {
 
 impl Backoff {
     /// Delays begin at about `first` and double up to `max`.
-    pub fn new(first: Duration, max: Duration) -> Self {
+    pub const fn new(first: Duration, max: Duration) -> Self {
         Self { first, max, failures: 0 }
     }
 
@@ -25,6 +25,12 @@ impl Backoff {
         // If this fails, the delay only has no jitter.
         let _ = getrandom::fill(&mut random);
         step.mul_f64(0.5 + f64::from(u32::from_le_bytes(random)) / f64::from(u32::MAX) / 2.0)
+    }
+
+    /// Returns the full step that follows the last one. It has no jitter and counts nothing, for callers that must be
+    /// deterministic or that decide by the length of the step.
+    pub fn step_after(&self, last: Option<Duration>) -> Duration {
+        last.map_or(self.first, |last| last.saturating_mul(2).min(self.max))
     }
 
     /// Starts again from the first delay; to be called after a success.

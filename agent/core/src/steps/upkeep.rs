@@ -3,15 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use ec_wire::backoff::Backoff;
+
 use super::{Context, Step, proofs, removed, replaced};
 use crate::MachinePath;
 use crate::work::node::{Expected, NodeWork};
 use crate::work::units::{FirewallWork, UnitWork};
 
-/// The pause after a failed clean-up. It doubles with each further one.
-const FIRST_PAUSE: Duration = Duration::from_secs(5);
-/// A try may read the lists of packages anew, and no update runs meanwhile.
-const LONGEST_PAUSE: Duration = Duration::from_secs(300);
+/// The pause after a failed clean-up. It grows long, because a try may read the lists of packages anew, and no update
+/// runs meanwhile.
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(300));
 
 pub(super) fn begin_clean_up(cx: &mut Context<'_>) -> Vec<Step> {
     let running = cx.run.to.running().map(|service| service.name.clone());
@@ -22,7 +23,7 @@ pub(super) fn begin_clean_up(cx: &mut Context<'_>) -> Vec<Step> {
 /// Has the clean-up repeated until it succeeds.
 pub(super) fn end_clean_up(_: &mut Context<'_>) -> Vec<Step> {
     let schedule = |cx: &mut Context<'_>| {
-        let pause = cx.memory.clean_up_retry.map_or(FIRST_PAUSE, |(_, last)| LONGEST_PAUSE.min(last * 2));
+        let pause = BACKOFF.step_after(cx.memory.clean_up_retry.map(|(_, last)| last));
         cx.memory.clean_up_retry = (!cx.run.problems.is_empty()).then_some((cx.seen.now.instant + pause, pause));
     };
     vec![Step::of("nftables", UnitWork::Firewall(FirewallWork::Finish)), Step::deciding("", schedule)]

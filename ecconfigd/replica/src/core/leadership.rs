@@ -8,6 +8,7 @@
 
 use std::time::Duration;
 
+use ec_wire::backoff::Backoff;
 use openraft::async_runtime::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use tokio_util::sync::CancellationToken;
@@ -26,10 +27,8 @@ const MAX_LAG: u64 = 64;
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The backoff between two transfers to the same node, doubled with each that follows the last one within
-/// [`STABLE_AFTER`] …
-const MIN_BACKOFF: Duration = Duration::from_secs(1);
-/// … up to this.
-const MAX_BACKOFF: Duration = Duration::from_secs(60);
+/// [`STABLE_AFTER`].
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
 /// A node that has led for this long gets the leadership back without backoff.
 const STABLE_AFTER: Duration = Duration::from_secs(120);
 
@@ -49,7 +48,7 @@ impl Transfers {
 
     fn record(&mut self, to: u64, now: Duration) {
         let repeated = self.to == to && self.last.is_some_and(|last| now.saturating_sub(last) < STABLE_AFTER);
-        let backoff = if repeated { (self.backoff * 2).min(MAX_BACKOFF) } else { MIN_BACKOFF };
+        let backoff = BACKOFF.step_after(repeated.then_some(self.backoff));
         *self = Self { to, last: Some(now), backoff };
     }
 }
@@ -157,6 +156,6 @@ mod tests {
         // After a stable period the backoff starts again at its minimum.
         now += STABLE_AFTER;
         transfers.record(3, now);
-        assert!(!transfers.is_due(3, now) && transfers.is_due(3, now + MIN_BACKOFF));
+        assert!(!transfers.is_due(3, now) && transfers.is_due(3, now + BACKOFF.step_after(None)));
     }
 }
