@@ -9,6 +9,8 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+
 use crate::error::{JournalError, Result};
 use crate::fs::{Fs, LockGuard};
 use crate::layout::{self, SUBSCRIBER_SUFFIX, SUBSCRIBERS_LOCK, SubscriberFile, Uuid};
@@ -170,28 +172,12 @@ fn check_name(name: &str) -> Result<()> {
 
 /// Escapes a name for use in a file name: letters, digits, `-` and `_` stay, every other byte becomes `%XX`.
 fn escape(name: &str) -> String {
-    let mut out = String::with_capacity(name.len());
-    for byte in name.bytes() {
-        match byte {
-            b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'_' => out.push(char::from(byte)),
-            _ => out.push_str(&format!("%{byte:02X}")),
-        }
-    }
-    out
+    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_');
+    utf8_percent_encode(name, ESCAPED).to_string()
 }
 
 fn unescape(text: &str) -> Option<String> {
-    let mut out = Vec::with_capacity(text.len());
-    let mut bytes = text.bytes();
-    while let Some(byte) = bytes.next() {
-        if byte != b'%' {
-            out.push(byte);
-            continue;
-        }
-        let digits = [bytes.next()?, bytes.next()?];
-        out.push(u8::from_str_radix(std::str::from_utf8(&digits).ok()?, 16).ok()?);
-    }
-    let name = String::from_utf8(out).ok()?;
+    let name = percent_decode_str(text).decode_utf8().ok()?.into_owned();
     // Rejects temporary files (`.name.sub.tmp`) and files that the journal did not create.
     (escape(&name) == text && !name.is_empty()).then_some(name)
 }

@@ -262,13 +262,9 @@ fn segment_name(number: u32) -> String {
 }
 
 fn name_of_hex(hex: &str) -> Option<String> {
-    if hex.is_empty() || !hex.len().is_multiple_of(2) || !hex.is_ascii() {
-        return None;
-    }
-    let bytes: Option<Vec<u8>> =
-        (0..hex.len() / 2).map(|i| u8::from_str_radix(&hex[2 * i..2 * i + 2], 16).ok()).collect();
+    let bytes = hex::decode(hex).ok().filter(|bytes| !bytes.is_empty())?;
     let printable = |text: &String| !text.chars().any(char::is_control);
-    Some(String::from_utf8(bytes?).ok().filter(printable).unwrap_or_else(|| format!("hex-{hex}")))
+    Some(String::from_utf8(bytes).ok().filter(printable).unwrap_or_else(|| format!("hex-{hex}")))
 }
 
 /// The record at an offset, and its end.

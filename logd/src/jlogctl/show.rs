@@ -131,7 +131,7 @@ fn record_json(record: &Record<'_>) -> serde_json::Value {
     let mut value = json!({ "sequence": record.sequence, "time": time_text(record.time_us) });
     match std::str::from_utf8(record.payload) {
         Ok(text) => value["text"] = text.into(),
-        Err(_) => value["hex"] = record.payload.iter().map(|byte| format!("{byte:02x}")).collect::<String>().into(),
+        Err(_) => value["hex"] = hex::encode(record.payload).into(),
     }
     value
 }
