@@ -114,8 +114,8 @@ fn signed_claims(token: &str, keys: &KeySet) -> Result<Claims, TokenError> {
 }
 
 fn asymmetric(name: &str) -> Option<Algorithm> {
-    let algorithm: Algorithm = name.parse().ok()?;
-    matches!(algorithm.family(), AlgorithmFamily::Rsa | AlgorithmFamily::Ec).then_some(algorithm)
+    use Algorithm::{ES256, ES384, PS256, PS384, PS512, RS256, RS384, RS512};
+    name.parse().ok().filter(|algorithm| [RS256, RS384, RS512, PS256, PS384, PS512, ES256, ES384].contains(algorithm))
 }
 
 /// Returns a listed key if it is meant for a token with this key id and algorithm.
