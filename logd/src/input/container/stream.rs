@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use ec_wire::error::root_cause;
 use logd_journal::Batch;
 use serde::{Deserialize, Serialize};
 
@@ -82,7 +83,9 @@ impl Stream {
     /// Continues with a stored value. The next write removes one that cannot be read.
     pub(super) fn restore(feed: &Feed, source: &str, value: &[u8]) -> Self {
         let stream = postcard::from_bytes(value).unwrap_or_else(|error| {
-            feed.log.problems.may_be_missing(format!("an unfinished line of {source} cannot be read: {error}"));
+            feed.log
+                .problems
+                .may_be_missing(format!("an unfinished line of {source} cannot be read: {}", root_cause(&error)));
             Self { is_changed: true, ..Self::default() }
         });
         Self { stored_bytes: value.len(), ..stream }
