@@ -1,6 +1,8 @@
 //! Decides what the node agent does next. State and an [`Event`] go in, and one [`Action`] comes out.
 //!
-//! A node has accepted [`NodeRevisions`]: the revisions that each of its services runs. They give it a [`Services`].
+//! A node has accepted [`NodeRevisions`]: the revisions that each of its services runs. They give it a plan,
+//! which the core knows as [`Services`].
+//!
 //! Every change of the machine leads from one plan to another, forward or back, by a list of steps. The [`Agent`]
 //! chooses the next list, and `steps/mod.rs` has the lists. The driver stores the [`Ledger`], sends the report,
 //! performs the [`Work`] of one step, and returns what it has found.

@@ -1,4 +1,4 @@
-//! Makes the core's [`Services`] of the planner's, which has the node's real spec.
+//! Makes the core's [`Services`] from the planner's plan, which has the node's real spec.
 
 use std::sync::Arc;
 

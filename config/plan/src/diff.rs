@@ -79,7 +79,7 @@ impl<'a> PlanDiff<'a> {
         self.before.settings != self.after.settings
     }
 
-    /// Returns the names of the services for which the node is an affected node. A daemon is named by its document,
+    /// Returns the names of the services whose change affects the node. A daemon is named by its document,
     /// such as `logd.toml`. DuraVIP is never among them: its members change their document together.
     pub fn changed_services(&self) -> BTreeSet<String> {
         let mut names = BTreeSet::new();

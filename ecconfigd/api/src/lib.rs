@@ -1,4 +1,5 @@
-//! The HTTP API of the configuration server, and the tasks that face the outside: alerts and scheduled backups.
+//! The HTTP API of the configuration server, and the tasks that face the outside: [alerts](app::diagnosis) and scheduled
+//! backups.
 //!
 //! A request passes these layers, from the outside in: its connection ([`transport`]), its id, log line and metrics
 //! ([`web`]), the permits that bound concurrent requests ([`limits`]), authentication ([`accounts`]), and its handler

@@ -1,4 +1,4 @@
-//! The state that all requests share, and what handlers ask of it besides the replica.
+//! The state that all requests share, and what handlers ask of it besides the replica, such as the [`diagnosis`].
 
 mod authentication;
 pub(crate) mod authority;

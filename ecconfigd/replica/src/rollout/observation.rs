@@ -156,8 +156,8 @@ impl Observed {
     }
 }
 
-/// Judges the tested nodes again that are or were away, and that the change affects although the record does not list them. That holds
-/// for a list of cidr, and for the daemons of a node without services. Blocks.
+/// Judges the tested nodes again that are or were away, and that the change affects although the record lacks
+/// them. That holds for a list of cidr, and for the daemons of a node without services. Blocks.
 pub(super) fn add_daemons(view: &View, rollout: &Rollout, nodes: &mut Observations) -> Result<()> {
     for (name, seen) in nodes.iter_mut().filter(|(_, seen)| seen.change.is_tested && !seen.change.is_affecting()) {
         let node = &seen.node.evidence;

@@ -1,8 +1,8 @@
 //! The one place that decides what is wrong with the cluster. `eccfg doctor`, `node list`, the console, the webhook and
-//! the metrics only present its [findings](crate::app::diagnosis::findings).
+//! the metrics only present its [`findings`].
 //!
 //! Every server repeats a round: it collects [`facts`], and the pure [`rules`] judge them. The leader writes the
-//! beginnings and ends of findings to the replicated state.
+//! beginnings and ends of findings to the replicated state, and sends the [`alerts`].
 //!
 //! Invariants:
 //! * What could not be measured is a finding. So all is well if there is none.

@@ -3,8 +3,8 @@
 //! Every way in asks here, with the same actions: git, HTTP, the console and commands to nodes before they do
 //! anything, and the Committer for each path that a change touches. So a permission holds everywhere or nowhere.
 //!
-//! To add an operation, add an [`Action`] with its line in each match below. The API's `accounts/rights.rs` says
-//! whether nodes may do it, and has the table that tests all roles.
+//! To add an operation, add an [`Action`] with its line in each match below. The API's `accounts/permissions.rs`
+//! says whether nodes may do it, and has the table that tests all roles.
 
 use ec_daemon::control;
 use ec_wire::AccountRole;
