@@ -249,6 +249,11 @@ fn could_not_connect(error: &ClientError) -> bool {
     }
 }
 
+fn is_proxy_line(line: &str) -> bool {
+    let key = line.split_once('=').map(|(key, _)| key.trim().trim_matches(['"', '\'']));
+    matches!(key, Some("proxy" | "proxy_password_file"))
+}
+
 fn read_password(path: &Path) -> Result<Zeroizing<String>, ProxyError> {
     let text = files::read_text(path).map_err(|source| ProxyError::ReadPassword { path: path.to_owned(), source })?;
     let text = Zeroizing::new(text);
