@@ -4,6 +4,7 @@ use std::sync::LazyLock;
 
 use cidr_engine::Timestamp;
 use ec_blocks::find_address;
+use ec_wire::log_stamp::Calendar;
 use jiff::civil::DateTime;
 use jiff::tz::{Offset, TimeZone};
 use regex::{Captures, Regex};
@@ -12,7 +13,6 @@ use super::fields::time_field;
 
 /// A time is in the first bytes of a line.
 const MAX_HEAD_BYTES: usize = 256;
-const MONTHS: [&str; 12] = ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
 const DAY_S: i64 = 86_400;
 /// A clock may be ahead by this.
 pub const AHEAD_S: i64 = 60;
@@ -53,37 +53,36 @@ pub enum Basis {
 }
 
 /// The forms of times in log files. Clients choose names and addresses of pages, so only the places count in
-/// which services write the time.
+/// which services write the time. [`Calendar`] reads the group `stamp`.
 static FORMS: LazyLock<[Regex; 6]> = LazyLock::new(|| {
     [
         // Dec 18 07:13:43, [Fri Dec 18 07:13:43.123456 2026]
-        format!(r"^\[?(?:[A-Z][a-z]{{2}} )?(?<month>[A-Z][a-z]{{2}}) +(?<day>\d\d?) {TIME}(?: (?<year>\d{{4}})\b)?"),
+        format!(r"^\[?(?:[A-Z][a-z]{{2}} )?(?<stamp>{MONTH} +\d\d? {TIME}(?: \d{{4}}\b)?)"),
         // 2026-12-18T07:13:43.123+01:00, 2026/12/18 07:13:43, INFO [2026-12-18 07:13:43,123], Fri 2026-12-18 07:13:43
         format!(
-            r"^\W{{0,2}}(?:[A-Z]{{3,8}}\W{{1,3}}|{WEEKDAY} )?(?<year>\d{{4}})[-/](?<month>\d\d)[-/](?<day>\d\d)(?<separator>[T ]){TIME}(?: ?(?<zone>Z|UTC|GMT|[+-]\d\d:?\d\d)\b)?"
+            r"^\W{{0,2}}(?:[A-Z]{{3,8}}\W{{1,3}}|{WEEKDAY} )?(?<stamp>\d{{4}}[-/]\d\d[-/]\d\d(?<separator>[T ]){TIME}(?: ?(?:Z|UTC|GMT|[+-]\d\d:?\d\d)\b)?)"
         ),
         // 1797574423.123, [1797574423], 1797574423123
         r"^\[?(?<epoch>[0-9]{10})(?:(?:[0-9]{3}){1,3}|\.[0-9]+)?(?:[\]\s,;:|]|$)".to_owned(),
         // [18-Dec-2026 07:13:43 +0100], 18/Dec/2026:07:13:43
-        format!(
-            r"^\[?(?<day>\d\d)[-/](?<month>[A-Z][a-z]{{2}})[-/](?<year>\d{{4}})[ :]{TIME}(?: (?<zone>UTC|[+-]\d{{4}})\b)?"
-        ),
+        format!(r"^\[?(?<stamp>\d\d[-/]{MONTH}[-/]\d{{4}}[ :]{TIME}(?: (?:UTC|[+-]\d{{4}})\b)?)"),
         // 2026 Dec 18 07:13:43
-        format!(r"^(?<year>\d{{4}}) (?<month>[A-Z][a-z]{{2}}) +(?<day>\d\d?) {TIME}"),
+        format!(r"^(?<stamp>\d{{4}} {MONTH} +\d\d? {TIME})"),
         // Dec 18 2026 07:13:43
-        format!(r"^(?<month>[A-Z][a-z]{{2}}) +(?<day>\d\d?) (?<year>\d{{4}}) {TIME}"),
+        format!(r"^(?<stamp>{MONTH} +\d\d? \d{{4}} {TIME})"),
     ]
     .map(|form| Regex::new(&form).expect("the expression is constant"))
 });
 
 /// The form of web servers, behind the client's address: `192.0.2.1 - - [18/Dec/2026:07:13:43 +0100]`.
 static BRACKETS: LazyLock<Regex> = LazyLock::new(|| {
-    let form = format!(r"\[(?<day>\d\d)/(?<month>[A-Z][a-z]{{2}})/(?<year>\d{{4}}):{TIME} ?(?<zone>[+-]\d{{4}})?\]");
+    let form = format!(r"\[(?<stamp>\d\d/{MONTH}/\d{{4}}:{TIME} ?(?:[+-]\d{{4}})?)\]");
     Regex::new(&form).expect("the expression is constant")
 });
 
 const WEEKDAY: &str = "(?:Mon|Tue|Wed|Thu|Fri|Sat|Sun)";
-const TIME: &str = r"(?<hour>\d\d):(?<minute>\d\d):(?<second>\d\d)(?:[.,]\d+)?";
+const MONTH: &str = "[A-Z][a-z]{2}";
+const TIME: &str = r"\d\d:\d\d:\d\d(?:[.,]\d+)?";
 
 /// The time that a line names; without a zone, in `zone`. `None` if it has none that is understood.
 pub fn line_time(line: &str, received: Timestamp, zone: &TimeZone) -> Option<LineTime> {
@@ -95,11 +94,16 @@ pub fn line_time(line: &str, received: Timestamp, zone: &TimeZone) -> Option<Lin
     let head = if is_syslog { head.split_once('>')?.1.strip_prefix("1 ")? } else { head };
     let found = FORMS.iter().enumerate().find_map(|(form, regex)| Some((form, regex.captures(head)?)));
     let (form, found) = found.or_else(|| Some((FORMS.len(), in_brackets(head)?)))?;
-    let written = match found.name("epoch") {
-        Some(epoch) => epoch.as_str().parse().ok().filter(|time| (FIRST_EPOCH..=received + DAY_S).contains(time))?,
-        None => calendar_time(&found, received, zone)?,
+    let (written, names_zone) = match found.name("epoch") {
+        Some(epoch) => {
+            (epoch.as_str().parse().ok().filter(|time| (FIRST_EPOCH..=received + DAY_S).contains(time))?, true)
+        }
+        None => {
+            let calendar = Calendar::whole(found.name("stamp")?.as_str().trim_end().as_bytes())?;
+            (calendar_time(calendar, received, zone)?, calendar.zone.is_some())
+        }
     };
-    let has_zone = !is_syslog && (found.name("zone").is_some() || found.name("epoch").is_some());
+    let has_zone = !is_syslog && names_zone;
     // Other programs write levels, threads or numbers behind the time.
     let names_host =
         found.name("separator").map_or(form == 0 && !head.starts_with('['), |separator| separator.as_str() == "T");
@@ -138,23 +142,20 @@ fn in_brackets(head: &str) -> Option<Captures<'_>> {
     found.next().is_none().then_some(first)
 }
 
-fn calendar_time(found: &Captures<'_>, received: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
-    let number = |name: &str| found.name(name)?.as_str().parse::<i8>().ok();
-    let month = found.name("month")?.as_str();
-    let named = MONTHS.iter().position(|name| *name == month);
-    let month = named.map_or_else(|| month.parse().ok(), |index| i8::try_from(index + 1).ok())?;
-    let offset = found.name("zone").and_then(|zone| zone_offset(zone.as_str()));
+fn calendar_time(calendar: Calendar, received: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
+    let Calendar { month, day, hour, minute, second, .. } = calendar;
+    let [month, day, hour, minute, second] = [month, day, hour, minute, second.min(59)].map(u8::cast_signed);
+    let offset = calendar.zone.and_then(|minutes| Offset::from_seconds(60 * minutes).ok());
     let zone = offset.map_or_else(|| zone.clone(), TimeZone::fixed);
     let time_in = |year: i16| {
-        let second = number("second")?.min(59);
-        let time = DateTime::new(year, month, number("day")?, number("hour")?, number("minute")?, second, 0).ok()?;
+        let time = DateTime::new(year, month, day, hour, minute, second, 0).ok()?;
         // In autumn, an hour is there twice: it is the second one, unless that has yet to come.
         let found = zone.to_ambiguous_timestamp(time);
         let later = found.later().ok()?.as_second();
         if later <= received + AHEAD_S { Some(later) } else { Some(found.earlier().ok()?.as_second()) }
     };
-    match found.name("year") {
-        Some(year) => time_in(year.as_str().parse().ok()?),
+    match calendar.year {
+        Some(year) => time_in(year.try_into().ok()?),
         None => {
             let this_year = zone.to_datetime(jiff::Timestamp::from_second(received).ok()?).year();
             // After New Year, lines of December follow.

@@ -20,6 +20,11 @@ pub fn rfc3339_local(time_us: u64) -> String {
     rfc3339_in(&ZONE, time_us)
 }
 
+/// The date on the machine's clock.
+pub fn local_date(time_us: u64) -> Date {
+    ZONE.to_datetime(timestamp(time_us / 1_000_000)).date()
+}
+
 /// Interprets a timestamp without a zone as local time; without a year, as the one within half a year of
 /// `now_us`. `month` counts from 0.
 pub fn local_time_of(
