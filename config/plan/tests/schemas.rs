@@ -491,7 +491,7 @@ fn mistakes_about_cidr_toml() {
 [server]
 nodes = ["n1"]
 [as_logger]
-log_interval = "1 hour"
+log_interval = "1 year"
 series_include_default = "some"
 series_exclude = ["("]
 [maintain]

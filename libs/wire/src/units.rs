@@ -4,11 +4,17 @@
 //! that the unit of a number is never ambiguous. Both types are printed in the largest unit without a
 //! remainder, and the printed text parses to the same value.
 //!
-//! Non-goals: fractions ("1.5h"), sums ("1h30m"), and months or years, which have no fixed length.
+//! `jiff` and `bytesize` read the text, so `"1h30m"` and `"1.5GiB"` are valid. The printed text never has a sum or
+//! a fraction, so that release 0.6.0 can read it.
+//!
+//! Non-goals: months or years, which have no fixed length, and `"10G"`, which may be a power of 1000 or of 1024.
 
 use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
+
+use jiff::SpanRelativeTo;
+use jiff::fmt::friendly::SpanParser;
 
 /// A text is not a duration or a size. The message includes the text and what is expected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -19,8 +25,8 @@ pub enum UnitError {
     /// A number without a unit.
     #[error("\"{text}\" has no unit; expected {expected}")]
     NoUnit { text: String, expected: &'static str },
-    /// The text does not begin with a whole number.
-    #[error("\"{text}\" does not start with a whole number; expected {expected}")]
+    /// The text does not begin with a number.
+    #[error("\"{text}\" does not start with a number; expected {expected}")]
     NoNumber { text: String, expected: &'static str },
     #[error("\"{text}\" has the unknown unit \"{unit}\"; units are {units}")]
     Unit {
@@ -29,6 +35,9 @@ pub enum UnitError {
         /// The valid units.
         units: &'static str,
     },
+    /// The text has a mistake after its first number.
+    #[error("cannot read \"{text}\"; {rule}")]
+    Malformed { text: String, rule: &'static str },
     /// The value exceeds the range of the type.
     #[error("\"{text}\" is too large")]
     TooLarge { text: String },
@@ -36,12 +45,14 @@ pub enum UnitError {
 
 const DURATION_EXPECTED: &str = "a duration with its unit such as \"300ms\", \"5s\", \"10m\", \"1h\" or \"30d\"";
 const DURATION_UNITS: &str = "ns, us, ms, s, m, h, d, w";
+const DURATION_RULE: &str = "write larger units first, as in \"1h30m\", and a fraction only in the last one, \
+     as in \"1.5h\". Days and weeks cannot have a fraction";
+const SIZE_RULE: &str = "write one number and one unit, as in \"1.5GiB\"";
 const SIZE_EXPECTED: &str = "a size with its unit such as \"512B\", \"64KiB\" or \"10GiB\"";
 const SIZE_UNITS: &str = "B, KiB, MiB, GiB, TiB (powers of 1024) and kB, MB, GB, TB (powers of 1000)";
 
 /// Nanoseconds per unit, largest first: printing uses the first unit without a remainder.
-const DURATIONS_NS: [(&str, u64); 8] = [
-    ("w", 604_800_000_000_000),
+const DURATIONS_NS: [(&str, u64); 7] = [
     ("d", 86_400_000_000_000),
     ("h", 3_600_000_000_000),
     ("m", 60_000_000_000),
@@ -54,10 +65,8 @@ const DURATIONS_NS: [(&str, u64); 8] = [
 /// Bytes per unit, largest first. Printing uses only these powers of 1024.
 const SIZES_BYTES: [(&str, u64); 5] =
     [("TiB", 1 << 40), ("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10), ("B", 1)];
-const DECIMAL_SIZES_BYTES: [(&str, u64); 4] =
-    [("TB", 1_000_000_000_000), ("GB", 1_000_000_000), ("MB", 1_000_000), ("kB", 1_000)];
 
-/// A duration with its unit: `300ms`, `5s`, `10m`, `1h`, `30d`, `2w`. At most about 584 years.
+/// A duration with its unit: `300ms`, `5s`, `10m`, `1h`, `30d`, `2w`, `1h30m`. At most about 584 years.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct HumanDuration(Duration);
 
@@ -103,13 +112,14 @@ impl FromStr for HumanDuration {
 
     fn from_str(text: &str) -> Result<Self, UnitError> {
         let (number, unit) = split(text, DURATION_EXPECTED)?;
-        let factor = find(&DURATIONS_NS, unit).ok_or_else(|| UnitError::Unit {
-            text: text.into(),
-            unit: unit.into(),
-            units: DURATION_UNITS,
-        })?;
-        let ns = number.checked_mul(factor).ok_or_else(|| UnitError::TooLarge { text: text.into() })?;
-        Ok(Self(Duration::from_nanos(ns)))
+        let is_unit = || parse_duration(&format!("1{unit}")).is_some() && unit.chars().all(char::is_alphabetic);
+        match parse_duration(&format!("{number}{unit}")) {
+            Some(duration) if duration <= Duration::from_nanos(u64::MAX) => Ok(Self(duration)),
+            Some(_) => Err(UnitError::TooLarge { text: shorten(text) }),
+            None if is_unit() && !number.contains('.') => Err(UnitError::TooLarge { text: shorten(text) }),
+            None if is_unit() => Err(UnitError::Malformed { text: shorten(text), rule: DURATION_RULE }),
+            None => Err(wrong_unit(text, unit, DURATION_UNITS, DURATION_RULE)),
+        }
     }
 }
 
@@ -120,11 +130,11 @@ impl fmt::Display for HumanDuration {
             return f.pad("0s");
         }
         // Weeks are parsed but not printed, because days are easier to compare: 4 weeks are "28d".
-        f.pad(&print(&DURATIONS_NS[1..], ns))
+        f.pad(&print(&DURATIONS_NS, ns))
     }
 }
 
-/// A number of bytes with its unit: `512B`, `64KiB`, `10GiB`, `1MB`.
+/// A number of bytes with its unit: `512B`, `64KiB`, `1.5GiB`, `1MB`. A fraction of a byte is dropped.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct HumanSize(u64);
 
@@ -165,10 +175,15 @@ impl FromStr for HumanSize {
 
     fn from_str(text: &str) -> Result<Self, UnitError> {
         let (number, unit) = split(text, SIZE_EXPECTED)?;
-        let factor = find(&SIZES_BYTES, unit)
-            .or_else(|| find(&DECIMAL_SIZES_BYTES, unit))
-            .ok_or_else(|| UnitError::Unit { text: text.into(), unit: unit.into(), units: SIZE_UNITS })?;
-        number.checked_mul(factor).map(Self).ok_or_else(|| UnitError::TooLarge { text: text.into() })
+        let parser = bytesize::ParseOptions::default().reject_short_units();
+        let factor = parser.parse_unit(unit).map_err(|_| wrong_unit(text, unit, SIZE_UNITS, SIZE_RULE))?.bytes();
+        let size = parser.parse(&format!("{number}{unit}"));
+        let bytes = size.map_err(|_| UnitError::Malformed { text: shorten(text), rule: SIZE_RULE })?.as_u64();
+        // bytesize saturates.
+        if bytes == u64::MAX && (factor > 1 || number.parse() != Ok(bytes)) {
+            return Err(UnitError::TooLarge { text: shorten(text) });
+        }
+        Ok(Self(bytes))
     }
 }
 
@@ -227,22 +242,40 @@ impl fmt::Debug for HumanSize {
     }
 }
 
-/// Splits `300 ms` into its number and its unit.
-fn split<'a>(text: &'a str, expected: &'static str) -> Result<(u64, &'a str), UnitError> {
+/// Parses a duration that may be longer than any [`HumanDuration`]. A day has 24 hours.
+pub fn parse_duration(text: &str) -> Option<Duration> {
+    // jiff would take `21:40:05` for a duration, and `1,500s` for one and a half seconds.
+    if text.contains([':', ',']) {
+        return None;
+    }
+    // Only a span has days, and only a duration has all 64 bits of nanoseconds.
+    let Ok(span) = SpanParser::new().parse_span(text) else {
+        return SpanParser::new().parse_unsigned_duration(text).ok();
+    };
+    span.to_duration(SpanRelativeTo::days_are_24_hours()).ok()?.try_into().ok()
+}
+
+/// Splits `300 ms` into its first number and the rest.
+fn split<'a>(text: &'a str, expected: &'static str) -> Result<(&'a str, &'a str), UnitError> {
     let trimmed = text.trim();
     if trimmed.is_empty() {
         return Err(UnitError::Empty { expected });
     }
-    let digits = trimmed.find(|c: char| !c.is_ascii_digit()).unwrap_or(trimmed.len());
-    let (number, unit) = (&trimmed[..digits], trimmed[digits..].trim_start());
-    if number.is_empty() || unit.starts_with(['.', ',', '_']) {
+    if !trimmed.starts_with(|c: char| c.is_ascii_digit()) {
         return Err(UnitError::NoNumber { text: shorten(text), expected });
     }
-    if unit.is_empty() {
+    let Some(end) = trimmed.find(|c: char| !c.is_ascii_digit() && c != '.') else {
         return Err(UnitError::NoUnit { text: shorten(text), expected });
+    };
+    Ok((&trimmed[..end], trimmed[end..].trim_start()))
+}
+
+/// The error for what follows the first number: one word is an unknown unit.
+fn wrong_unit(text: &str, unit: &str, units: &'static str, rule: &'static str) -> UnitError {
+    if unit.chars().all(char::is_alphabetic) {
+        return UnitError::Unit { text: shorten(text), unit: shorten(unit), units };
     }
-    let number = number.parse().map_err(|_| UnitError::TooLarge { text: shorten(text) })?;
-    Ok((number, unit))
+    UnitError::Malformed { text: shorten(text), rule }
 }
 
 /// Truncates a text that an error message quotes.
@@ -251,10 +284,6 @@ fn shorten(text: &str) -> String {
         Some((cut, _)) => format!("{}…", &text[..cut]),
         None => text.to_owned(),
     }
-}
-
-fn find(units: &[(&str, u64)], unit: &str) -> Option<u64> {
-    units.iter().find(|(name, _)| *name == unit).map(|(_, factor)| *factor)
 }
 
 fn print(units: &[(&str, u64)], value: u64) -> String {
@@ -269,37 +298,97 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn durations_and_sizes_parse_with_units() {
-        for (text, ms) in [
-            ("300ms", 300),
-            ("5s", 5_000),
-            ("10m", 600_000),
-            ("1h", 3_600_000),
-            ("30d", 2_592_000_000),
-            (" 2 s ", 2_000),
-            ("1w", 604_800_000),
+    fn durations_keep_their_meaning_and_print_canonically() {
+        for (text, printed) in [
+            // The spellings of 0.6.0.
+            ("0ms", "0s"),
+            ("7ns", "7ns"),
+            ("1500us", "1500us"),
+            ("300ms", "300ms"),
+            (" 2 s ", "2s"),
+            ("5\u{a0}s", "5s"),
+            ("010m", "10m"),
+            ("48h", "2d"),
+            ("30d", "30d"),
+            ("2w", "14d"),
+            ("30500w", "213500d"),
+            ("18446744073709551615ns", "18446744073709551615ns"),
+            // Sums, fractions and words.
+            ("1h30m", "90m"),
+            ("1h 30m", "90m"),
+            ("1w1d12h", "204h"),
+            ("1.5h", "90m"),
+            ("0.25s", "250ms"),
+            ("2 days", "2d"),
+            ("5min", "5m"),
         ] {
-            assert_eq!(text.parse::<HumanDuration>().unwrap().as_millis(), ms, "{text}");
+            assert_eq!(text.parse::<HumanDuration>().unwrap().to_string(), printed, "{text}");
         }
-        for (text, bytes) in
-            [("512B", 512), ("64KiB", 65_536), ("10GiB", 10 << 30), ("1kB", 1_000), ("2TB", 2_000_000_000_000)]
-        {
-            assert_eq!(text.parse::<HumanSize>().unwrap().bytes(), bytes, "{text}");
+        assert_eq!("1d".parse::<HumanDuration>().unwrap().as_millis(), 86_400_000);
+    }
+
+    #[test]
+    fn sizes_keep_their_meaning_and_print_canonically() {
+        for (text, bytes, printed) in [
+            // The spellings of 0.6.0.
+            ("0KiB", 0, "0B"),
+            ("512B", 512, "512B"),
+            (" 64 KiB ", 65_536, "64KiB"),
+            ("1024MiB", 1 << 30, "1GiB"),
+            ("10GiB", 10 << 30, "10GiB"),
+            ("2TiB", 2 << 40, "2TiB"),
+            ("1kB", 1_000, "1000B"),
+            ("1MB", 1_000_000, "1000000B"),
+            ("1GB", 1_000_000_000, "1000000000B"),
+            ("2TB", 2_000_000_000_000, "1953125000KiB"),
+            ("9007199254740993B", (1 << 53) + 1, "9007199254740993B"),
+            ("18446744073709551615B", u64::MAX, "18446744073709551615B"),
+            // Fractions, and units in any case.
+            ("1.5GiB", 3 << 29, "1536MiB"),
+            ("0.1KiB", 102, "102B"),
+            ("1KB", 1_000, "1000B"),
+            ("1gib", 1 << 30, "1GiB"),
+        ] {
+            let size = text.parse::<HumanSize>().unwrap();
+            assert_eq!((size.bytes(), size.to_string().as_str()), (bytes, printed), "{text}");
         }
     }
 
     #[test]
     fn parse_errors_name_the_mistake() {
         let error = |text: &str| text.parse::<HumanDuration>().unwrap_err().to_string();
-        assert!(error("30").contains("has no unit"), "{}", error("30"));
-        assert!(error("1.5h").contains("whole number"), "{}", error("1.5h"));
-        assert!(error("5 parsecs").contains("unknown unit \"parsecs\""));
-        assert!(error("99999999999d").contains("too large"));
-        assert!(error("").contains("empty"));
-        assert!(error("-5s").contains("whole number"));
-        assert!("1gb".parse::<HumanSize>().unwrap_err().to_string().contains("unknown unit"));
-        assert!("64 K".parse::<HumanSize>().is_err());
+        for (text, mistake) in [
+            ("", "empty"),
+            ("30", "has no unit"),
+            ("-5s", "start with a number"),
+            ("5 parsecs", "unknown unit \"parsecs\""),
+            ("1M", "unknown unit"),
+            ("1mo", "unknown unit"),
+            ("1y", "unknown unit"),
+            ("1.5d", "cannot have a fraction"),
+            ("30m1h", "larger units first"),
+            ("1h30", "cannot read"),
+            ("1,500s", "cannot read"),
+            ("01:30:00", "cannot read"),
+            ("5s ago", "cannot read"),
+            ("30501w", "too large"),
+            ("99999999999d", "too large"),
+        ] {
+            assert!(error(text).contains(mistake), "{text}: {}", error(text));
+        }
         assert!(error(&"9".repeat(1_000_000)).len() < 300, "messages stay short");
+        for (text, mistake) in [
+            ("512", "has no unit"),
+            ("64 K", "unknown unit"),
+            ("10G", "unknown unit"),
+            ("1GiB512MiB", "one number"),
+            ("1.2.3GiB", "one number"),
+            ("16777216TiB", "too large"),
+            ("18446744073709551616B", "too large"),
+        ] {
+            let error = text.parse::<HumanSize>().unwrap_err().to_string();
+            assert!(error.contains(mistake), "{text}: {error}");
+        }
     }
 
     proptest! {

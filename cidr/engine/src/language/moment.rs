@@ -1,5 +1,8 @@
 //! Parses the dates and times of queries: `20080423`, `2008-04-23T12:00:00+02:00`, `2h`.
 
+use jiff::SpanRelativeTo;
+use jiff::fmt::friendly::SpanParser;
+
 use super::ast::Moment;
 use crate::time::{DAY_S, Day, MAX_TIMESTAMP, MIN_TIMESTAMP};
 
@@ -28,22 +31,8 @@ pub(crate) enum MomentError {
 }
 
 pub(crate) fn parse_moment(text: &str) -> Result<Moment, MomentError> {
-    let unit = text.as_bytes().last().copied().unwrap_or(0).to_ascii_lowercase();
-    let length = match unit {
-        b's' => Some(1),
-        b'm' => Some(60),
-        b'h' => Some(3_600),
-        b'd' => Some(DAY_S),
-        b'w' => Some(7 * DAY_S),
-        _ => None,
-    };
-    if let Some(length) = length {
-        let number = &text[..text.len() - 1];
-        if number.is_empty() || !number.bytes().all(|b| b.is_ascii_digit()) {
-            return Err(MomentError::Duration);
-        }
-        let seconds = number.parse::<i64>().ok().and_then(|number| number.checked_mul(length));
-        return seconds.filter(|s| *s <= MAX_TIMESTAMP).map(Moment::Ago).ok_or(MomentError::TooLongAgo);
+    if text.ends_with(['s', 'm', 'h', 'd', 'w', 'S', 'M', 'H', 'D', 'W']) {
+        return parse_seconds(&text.to_ascii_lowercase()).map(Moment::Ago);
     }
     let (date, time) = match text.find(['T', 't']) {
         Some(at) => (&text[..at], Some(&text[at + 1..])),
@@ -53,6 +42,23 @@ pub(crate) fn parse_moment(text: &str) -> Result<Moment, MomentError> {
     let Some(time) = time else { return Ok(Moment::Day(day)) };
     let stamp = day.start() + parse_time(time)?;
     if (MIN_TIMESTAMP..=MAX_TIMESTAMP).contains(&stamp) { Ok(Moment::At(stamp)) } else { Err(MomentError::OutOfRange) }
+}
+
+/// Parses `2h`, `1h30m` or `1.5h`. Counts know no fractions of a second.
+fn parse_seconds(text: &str) -> Result<i64, MomentError> {
+    // jiff would also take signs, and a comma as the decimal point.
+    if !text.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'.') {
+        return Err(MomentError::Duration);
+    }
+    let span = SpanParser::new().parse_span(text);
+    match span.and_then(|span| span.to_duration(SpanRelativeTo::days_are_24_hours())) {
+        Ok(duration) if duration.as_secs() > MAX_TIMESTAMP => Err(MomentError::TooLongAgo),
+        Ok(duration) if duration.subsec_nanos() == 0 => Ok(duration.as_secs()),
+        Err(_) if text.len() > 1 && text.bytes().rev().skip(1).all(|b| b.is_ascii_digit()) => {
+            Err(MomentError::TooLongAgo)
+        }
+        _ => Err(MomentError::Duration),
+    }
 }
 
 fn parse_date(text: &str) -> Result<Day, MomentError> {
@@ -147,8 +153,21 @@ mod tests {
             assert_eq!(parse_moment(text), Ok(noon), "{text}");
         }
         assert_eq!(parse_moment("20080423T240000"), Ok(Moment::At(day.end())));
-        assert_eq!(parse_moment("2h"), Ok(Moment::Ago(7_200)));
-        assert_eq!(parse_moment("30D"), Ok(Moment::Ago(30 * DAY_S)));
+        for (text, seconds) in [
+            ("0s", 0),
+            ("5M", 300),
+            ("2h", 7_200),
+            ("30D", 30 * DAY_S),
+            ("2w", 14 * DAY_S),
+            ("253402214400s", MAX_TIMESTAMP),
+            ("1h30m", 5_400),
+            ("1.5h", 5_400),
+        ] {
+            assert_eq!(parse_moment(text), Ok(Moment::Ago(seconds)), "{text}");
+        }
+        for text in ["253402214401s", "99999999w"] {
+            assert_eq!(parse_moment(text), Err(MomentError::TooLongAgo), "{text}");
+        }
         for text in [
             "",
             "2008",
@@ -163,7 +182,8 @@ mod tests {
             "20080423T120000+0260",
             "h",
             "-2h",
-            "1.5h",
+            "1,5h",
+            "1.5s",
             "99999999999999999999d",
             "19691231",
             "20080423+0200",
