@@ -143,7 +143,7 @@ async fn problem_documents_are_parsed_completely() {
         (409, Some("req-7"), Some(Duration::from_secs(3)))
     );
     assert_eq!(
-        (&*api.problem.code, &*api.problem.paths[0].path, api.problem.findings[0].line),
+        (&*api.problem.code, &*api.problem.paths[0].path, api.problem.mistakes[0].line),
         ("conflict", "a.toml", 3)
     );
     assert_eq!(error.to_string(), "Conflict: another commit was first");
