@@ -13,9 +13,9 @@ use ecconfigd::server::renew_now;
 use ecconfigd_replica::actor::Actor;
 use ecconfigd_replica::certificates::certificate_record;
 use futures::FutureExt as _;
+use jiff::Timestamp;
 use reqwest::Method;
 use serde_json::{Value, json};
-use time::OffsetDateTime;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use crate::join;
@@ -61,7 +61,7 @@ pub async fn use_key(server: &TestServer, identity: &Arc<ReloadingIdentity>) {
 async fn expired(server: &TestServer, identity: &Identity, days: u32) -> Identity {
     let key = identity.request_with_same_key().unwrap();
     let contents = NodeCert::new(identity.node(), "default", NodeRole::Client);
-    let issued = OffsetDateTime::now_utc() - DAY * (days + 90);
+    let issued = Timestamp::now() - DAY * (days + 90);
     let chain = Ca::load(&server.data()).unwrap().issue_at(key.csr_pem(), &contents, DAY * 90, issued).unwrap();
     let record = certificate_record(&chain.pem, chain.not_after).unwrap();
     let node = identity.node().parse().unwrap();

@@ -124,9 +124,11 @@ async fn certificate_of_the_future_is_replaced() {
     let identity = ReloadingIdentity::load(data.join("identity")).unwrap();
     let ca = Ca::load(&data).unwrap();
     let issue_ahead = |identity: &ReloadingIdentity| {
-        let (key, now) = (KeyRequest::generate("n1").unwrap(), time::OffsetDateTime::now_utc());
+        let (key, now) = (KeyRequest::generate("n1").unwrap(), jiff::Timestamp::now());
         let contents = NodeCert::new("n1", "default", NodeRole::Voter);
-        let ahead = ca.issue_at(key.csr_pem(), &contents, DEFAULT_VALIDITY, now + time::Duration::days(30)).unwrap();
+        let ahead = ca
+            .issue_at(key.csr_pem(), &contents, DEFAULT_VALIDITY, now + jiff::SignedDuration::from_hours(30 * 24))
+            .unwrap();
         identity.replace(&key.into_identity(&ahead.pem, &ahead.ca_pem).unwrap()).unwrap();
     };
     issue_ahead(&identity);

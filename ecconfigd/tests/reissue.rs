@@ -11,9 +11,9 @@ use ecconfigd::server::{Options, Server};
 use ecconfigd::setup::join;
 use ecconfigd_replica::actor::Actor;
 use ecconfigd_replica::entry::CertificateRecord;
+use jiff::Timestamp;
 use reqwest::Method;
 use serde_json::{Value, json};
-use time::OffsetDateTime;
 use tokio_util::sync::CancellationToken;
 
 use crate::support;
@@ -24,7 +24,7 @@ const LIFE: Duration = Duration::from_secs(90 * 24 * 3600);
 /// Replaces a registered node's identity by one that a server has issued with its clock 70 days ahead.
 async fn issue_ahead(server: &TestServer, node: &str, role: NodeRole, dir: &Path) -> Identity {
     let key = KeyRequest::generate(node).unwrap();
-    let ahead = OffsetDateTime::now_utc() + time::Duration::days(70);
+    let ahead = Timestamp::now() + jiff::SignedDuration::from_hours(70 * 24);
     let contents = NodeCert::new(node, "default", role).with_address("10.9.8.7:2027");
     let chain = Ca::load(&server.data()).unwrap().issue_at(key.csr_pem(), &contents, LIFE, ahead).unwrap();
     let identity = key.into_identity(&chain.pem, &chain.ca_pem).unwrap();

@@ -100,7 +100,7 @@ fn voter_returns_with_certificate_of_the_future() {
     let identity = lab.machine("n3").data().join("identity");
     let is_valid = || {
         let identity = ec_daemon::identity::Identity::load(&identity).unwrap();
-        identity.peer().not_before < std::time::SystemTime::now()
+        !identity.peer().is_of_the_future()
     };
     lab.start("n3");
     eventually("the certificate is renewed", || (!is_valid()).then_some(()));

@@ -5,6 +5,9 @@
 
 use std::fmt;
 
+use jiff::civil::Date;
+use jiff::tz::Offset;
+
 pub const DAY_S: i64 = 86_400;
 
 /// Seconds since 1970-01-01T00:00:00Z.
@@ -32,16 +35,13 @@ impl Day {
 
     /// None if the calendar has no such date, or its year is not supported.
     pub fn from_date(year: i64, month: i64, day: i64) -> Option<Self> {
-        if !(1970..=9999).contains(&year) || !(1..=12).contains(&month) || day < 1 {
-            return None;
-        }
-        let found = Self(days_from_civil(year, month, day));
-        (found.date() == (year, month, day)).then_some(found)
+        let date = Date::new(year.try_into().ok()?, month.try_into().ok()?, day.try_into().ok()?).ok()?;
+        (year >= 1970).then(|| Self::of_moment(date.duration_since(Date::constant(1970, 1, 1)).as_secs()))
     }
 
-    /// Year, month and day.
-    pub const fn date(self) -> (i64, i64, i64) {
-        civil_from_days(self.0)
+    fn date(self) -> Date {
+        // jiff's timestamps end just before its last date.
+        jiff::Timestamp::from_second(self.start()).map_or(Date::MAX, |start| Offset::UTC.to_datetime(start).date())
     }
 
     /// Midnight at the start of the day. Windows of this day end after it.
@@ -56,26 +56,23 @@ impl Day {
 
     /// The date as `20080423`.
     pub fn compact(self) -> String {
-        let (year, month, day) = self.date();
-        format!("{year:04}{month:02}{day:02}")
+        let date = self.date();
+        format!("{:04}{:02}{:02}", date.year(), date.month(), date.day())
     }
 
     pub(crate) fn first_of_month(self) -> Self {
-        Self(self.0 - self.date().2 + 1)
+        Self(self.0 - i64::from(self.date().day()) + 1)
     }
 
     /// The first day of the following month.
     pub(crate) fn next_month(self) -> Self {
-        let (year, month, _) = self.date();
-        let (year, month) = if month == 12 { (year + 1, 1) } else { (year, month + 1) };
-        Self(days_from_civil(year, month, 1))
+        Self(self.first_of_month().0 + i64::from(self.date().days_in_month()))
     }
 }
 
 impl fmt::Display for Day {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (year, month, day) = self.date();
-        write!(f, "{year:04}-{month:02}-{day:02}")
+        write!(f, "{}", self.date())
     }
 }
 
@@ -84,29 +81,6 @@ pub fn compact_timestamp(time: Timestamp) -> String {
     let day = Day::of_moment(time);
     let second = time - day.start();
     format!("{}T{:02}{:02}{:02}", day.compact(), second / 3600, second / 60 % 60, second % 60)
-}
-
-/// Days since 1970 of a Gregorian date. Years start in March here, so that the leap day is the last day of a
-/// year.
-const fn days_from_civil(year: i64, month: i64, day: i64) -> i64 {
-    let year = if month <= 2 { year - 1 } else { year };
-    let era = year.div_euclid(400);
-    let year_of_era = year - era * 400;
-    let day_of_year = (153 * ((month + 9) % 12) + 2) / 5 + day - 1;
-    era * 146_097 + year_of_era * 365 + year_of_era / 4 - year_of_era / 100 + day_of_year - 719_468
-}
-
-const fn civil_from_days(days: i64) -> (i64, i64, i64) {
-    let shifted = days + 719_468;
-    let era = shifted.div_euclid(146_097);
-    let day_of_era = shifted - era * 146_097;
-    let year_of_era = (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let shifted_month = (5 * day_of_year + 2) / 153;
-    let day = day_of_year - (153 * shifted_month + 2) / 5 + 1;
-    let month = if shifted_month < 10 { shifted_month + 3 } else { shifted_month - 9 };
-    let year = year_of_era + era * 400 + if month <= 2 { 1 } else { 0 };
-    (year, month, day)
 }
 
 #[cfg(test)]
@@ -122,15 +96,10 @@ mod tests {
         for invalid in [(2023, 2, 29), (2100, 2, 29), (2024, 4, 31), (2024, 0, 1), (2024, 13, 1), (1969, 12, 31)] {
             assert_eq!(Day::from_date(invalid.0, invalid.1, invalid.2), None, "{invalid:?}");
         }
-        let mut day = Day::from_date(1996, 2, 28).unwrap();
-        for expected in [(1996, 2, 29), (1996, 3, 1)] {
-            day = Day(day.0 + 1);
-            assert_eq!(day.date(), expected);
-        }
-        for number in (0..2_900_000).step_by(97) {
-            let (year, month, day) = Day(number).date();
-            assert_eq!(Day::from_date(year, month, day), Some(Day(number)));
-        }
+        assert_eq!(Day::from_date(1996, 2, 29).unwrap().to_string(), "1996-02-29");
+        assert_eq!(compact_timestamp(MAX_TIMESTAMP - 1), "99991230T235959");
+        assert_eq!(compact_timestamp(MAX_TIMESTAMP), "99991231T000000");
+        assert_eq!(Day::of_moment(MAX_TIMESTAMP).next_month().start(), MAX_TIMESTAMP + DAY_S);
     }
 
     #[test]
@@ -140,6 +109,6 @@ mod tests {
         assert_eq!(Day::of_end(day.end()), day);
         assert_eq!(Day::of_end(day.end() + 1), Day(day.0 + 1));
         assert_eq!(compact_timestamp(day.end()), "20080424T000000");
-        assert_eq!(Day::from_date(2008, 12, 9).unwrap().next_month().date(), (2009, 1, 1));
+        assert_eq!(Day::from_date(2008, 12, 9).unwrap().next_month().compact(), "20090101");
     }
 }

@@ -14,6 +14,7 @@ use ec_daemon::telemetry::Exposition;
 use ec_wire::daemons::cidr::Series;
 use ec_wire::symptoms;
 use ec_wire::sync::blocking;
+use ec_wire::timestamps;
 use ec_wire::units::HumanDuration;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -351,10 +352,7 @@ async fn remove(service: Arc<Service>, args: Value) -> Result<Value, Failure> {
 
 /// The stored series, and those that are only in memory yet. Blocks on the store.
 pub fn series(service: &Service) -> Value {
-    let iso = |timestamp: i64| {
-        let time = time::OffsetDateTime::from_unix_timestamp(timestamp).unwrap_or(time::OffsetDateTime::UNIX_EPOCH);
-        time.format(&time::format_description::well_known::Rfc3339).unwrap_or_default()
-    };
+    let iso = |timestamp: i64| timestamps::format(jiff::SignedDuration::from_secs(timestamp)).unwrap_or_default();
     let mut all: BTreeMap<String, Series> = BTreeMap::new();
     for (name, first, last) in service.store().map(|store| store.available()).unwrap_or_default() {
         let series = all.entry(name).or_default();

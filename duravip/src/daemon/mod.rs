@@ -45,7 +45,7 @@ use ec_daemon::identity::ReloadingIdentity;
 use ec_daemon::os::shutdown::Shutdown;
 use ec_daemon::subscription::{Daemon, DaemonOptions, Reporter, Snapshot, Subscription, Version, Wanted};
 use ec_wire::error::Chain;
-use time::OffsetDateTime;
+use jiff::Timestamp;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -93,7 +93,7 @@ const HANDOVER_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 fn wall_clock_ms() -> u64 {
-    (OffsetDateTime::now_utc().unix_timestamp_nanos() / 1_000_000) as u64
+    Timestamp::now().as_millisecond() as u64
 }
 
 /// Runs the daemon until a shutdown is requested, and hands all addresses over before it returns. A witness

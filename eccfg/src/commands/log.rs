@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use ec_wire::LogEntry;
+use ec_wire::timestamps;
 use repos::LogOptions;
 use repos::worktree::WorkingCopy;
 
@@ -121,7 +122,6 @@ async fn from_working_copy(
 
 fn local_entry(commit: &repos::CommitInfo, revision: Option<u64>) -> LogEntry {
     let person = |who: &repos::Signature| format!("{} <{}>", who.name, who.email);
-    let time = time::OffsetDateTime::from_unix_timestamp(commit.committer.time_s).ok();
     LogEntry {
         revision,
         commit: commit.id.to_string(),
@@ -129,9 +129,7 @@ fn local_entry(commit: &repos::CommitInfo, revision: Option<u64>) -> LogEntry {
         author: person(&commit.author),
         committer: person(&commit.committer),
         pushed_by: None,
-        time: time
-            .and_then(|time| time.format(&time::format_description::well_known::Rfc3339).ok())
-            .unwrap_or_default(),
+        time: timestamps::format(jiff::SignedDuration::from_secs(commit.committer.time_s)).unwrap_or_default(),
         message: commit.message.clone(),
     }
 }

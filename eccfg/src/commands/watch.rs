@@ -7,10 +7,10 @@ use std::time::Duration;
 use ec_daemon::client::{EventStream, Incoming};
 use ec_wire::continuity::RevisionContinuity;
 use ec_wire::error::Chain;
+use ec_wire::timestamps;
 use ec_wire::{ClientError, Head, WatchEvent};
+use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 
 use crate::client::ConfigClient;
 use crate::connect::Access;
@@ -88,12 +88,12 @@ impl State {
         }
         self.revision = event.revision;
         self.epoch = epoch;
-        self.time_ms = OffsetDateTime::parse(&event.time, &Rfc3339).ok().and_then(unix_ms);
+        self.time_ms = timestamps::parse(&event.time).and_then(unix_ms);
     }
 }
 
-fn unix_ms(time: OffsetDateTime) -> Option<u64> {
-    u64::try_from(time.unix_timestamp_nanos() / 1_000_000).ok()
+fn unix_ms(time: Timestamp) -> Option<u64> {
+    u64::try_from(time.as_millisecond()).ok()
 }
 
 fn first_epoch() -> Option<u64> {
@@ -125,7 +125,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
                 revision: head.revision,
                 epoch: Some(client.cluster().await?.epoch),
                 commit: Some(head.commit),
-                time_ms: unix_ms(OffsetDateTime::now_utc()),
+                time_ms: unix_ms(Timestamp::now()),
                 earlier: Vec::new(),
             }
         }

@@ -13,10 +13,10 @@ use ec_wire::units::HumanDuration;
 use ec_wire::{EffectiveDocument, NodeInfo};
 use ecconfigd_api::extract::Query;
 use ecconfigd_api::problem::{ApiError, Code};
+use jiff::Timestamp;
 use maud::{Html, html};
 use serde::{Deserialize as _, Serialize, Serializer};
 use serde_json::json;
-use time::OffsetDateTime;
 
 use self::wanted::{ADDRESSES, Wanted, is_address, parents};
 use super::ask::groups_with;
@@ -319,7 +319,7 @@ impl Counters {
 
     /// The sum of each hour, or of each day. Rows of both families have the same times.
     fn pictured(&self) -> Html {
-        let now = OffsetDateTime::now_utc().unix_timestamp();
+        let now = Timestamp::now().as_second();
         let rows: Vec<(i64, i64)> =
             self.trend.iter().filter_map(|row| Some((second(row.start.as_ref()?)?, row.count()))).collect();
         // `since` may also be a date. Then the chart begins with the first count.

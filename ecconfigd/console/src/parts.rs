@@ -14,12 +14,12 @@ use std::time::Duration;
 
 use ec_blocks::Block;
 use ec_daemon::client::{escape, escape_path};
+use ec_wire::timestamps;
 use ec_wire::units::HumanDuration;
 use ec_wire::verdict::{self, NodeOutcome};
 use ec_wire::{Head, LogEntry, NodeHealth, NodeInfo, Rollout, RolloutNode};
+use jiff::Timestamp;
 use maud::{Html, html};
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 
 pub(super) use axes::{DAY, HOUR, utc};
 pub(super) use code::{command, with_code, without_backticks};
@@ -114,13 +114,13 @@ pub(super) fn results(rollout: &Rollout) -> Html {
 
 /// How long ago a time of the API was, with the time itself.
 pub(super) fn ago(time: &str) -> Html {
-    let Ok(then) = OffsetDateTime::parse(time, &Rfc3339) else { return html! { (time) } };
-    let age = OffsetDateTime::now_utc() - then;
+    let Some(then) = timestamps::parse(time) else { return html! { (time) } };
+    let age = Timestamp::now().duration_since(then);
     // A time of the future would look new until its date.
-    if -age.whole_milliseconds() >= i128::from(ec_wire::clock::WRONG_MS) {
+    if -age.as_millis() >= i128::from(ec_wire::clock::WRONG_MS) {
         return html! { time datetime=(time) { (time) } };
     }
-    let seconds = age.whole_seconds().max(0);
+    let seconds = age.as_secs().max(0);
     html! { time datetime=(time) title=(time) { (words_for(seconds.unsigned_abs())) } }
 }
 
@@ -132,7 +132,7 @@ pub(super) fn moment(time: &str) -> Html {
 
 /// A time of the API in seconds since 1970.
 pub(super) fn second(time: &str) -> Option<i64> {
-    OffsetDateTime::parse(time, &Rfc3339).ok().map(OffsetDateTime::unix_timestamp)
+    timestamps::parse(time).map(Timestamp::as_second)
 }
 
 /// A time of the API with its day and zone.

@@ -7,9 +7,9 @@ use ec_daemon::client::escape;
 use ec_wire::{SecretInfo, SecretUse, SecretVersion};
 use ecconfigd_api::extract::{Path, Query};
 use ecconfigd_api::problem::ApiError;
+use jiff::Timestamp;
 use maud::{Html, html};
 use serde::{Deserialize, Serialize};
-use time::OffsetDateTime;
 
 use super::frame::{Page, Section};
 use super::parts::{Tone, badge, counted, file_address, node_link, search_field, utc};
@@ -106,7 +106,7 @@ fn seconds(time_ms: u64) -> i64 {
 /// Only certificates expire.
 fn expiry(version: &SecretVersion) -> Html {
     let Some(end) = version.expires_ms.map(seconds) else { return html! {} };
-    let has_expired = end < OffsetDateTime::now_utc().unix_timestamp();
+    let has_expired = end < Timestamp::now().as_second();
     html! { (utc(end)) @if has_expired { " " (badge(Tone::Bad, "expired")) } }
 }
 

@@ -8,10 +8,7 @@ use crate::entry::CertificateRecord;
 use crate::environment::now_ms;
 
 /// The record of a certificate in the replicated state.
-pub fn certificate_record(
-    pem: &str,
-    not_after: time::OffsetDateTime,
-) -> Result<CertificateRecord, UnreadableCertificate> {
+pub fn certificate_record(pem: &str, not_after: jiff::Timestamp) -> Result<CertificateRecord, UnreadableCertificate> {
     let (_, pem) = parse_x509_pem(pem.as_bytes())?;
     let (_, certificate) = X509Certificate::from_der(&pem.contents)?;
     let fingerprint = ec_daemon::identity::Fingerprint::of(&pem.contents.as_slice().into());
@@ -19,7 +16,7 @@ pub fn certificate_record(
         serial: hex::encode(certificate.raw_serial()),
         fingerprint: fingerprint.to_string(),
         issued_time_ms: now_ms(),
-        not_after_time_ms: u64::try_from(not_after.unix_timestamp()).unwrap_or(0) * 1000,
+        not_after_time_ms: u64::try_from(not_after.as_second()).unwrap_or(0) * 1000,
     })
 }
 

@@ -19,9 +19,11 @@ use ec_daemon::identity::{DEFAULT_VALIDITY, Identity, IdentityError, NodeCert, R
 use ec_wire::backoff::Backoff;
 use ec_wire::error::Chain;
 use ec_wire::sync::blocking;
+use ec_wire::timestamps;
 use ecconfigd_replica::ca_keys;
 use ecconfigd_replica::core::Core;
-use time::OffsetDateTime;
+use jiff::Timestamp;
+use jiff::tz::Offset;
 use tokio_util::sync::CancellationToken;
 
 /// How often the certificate is compared with the clock, which may be set at any time.
@@ -30,7 +32,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_PAUSE: Duration = Duration::from_secs(20);
 
 /// CAs are valid from this year on.
-const FIRST_YEAR: i32 = 2020;
+const FIRST_YEAR: i16 = 2020;
 
 /// Replaces the certificate whenever the clock shows that it is not valid, until `stop`.
 pub(crate) async fn watch(core: Core, identity: Arc<ReloadingIdentity>, stop: CancellationToken) {
@@ -88,9 +90,9 @@ pub(super) fn voter_urls(core: &Core) -> Vec<ServerUrl> {
 }
 
 fn is_valid(identity: &Identity) -> bool {
-    let (peer, now) = (identity.peer(), OffsetDateTime::now_utc());
+    let (peer, now) = (identity.peer(), Timestamp::now());
     // A machine without a working clock boots in 1970 or 2000; its certificate is not what is wrong.
-    now.year() < FIRST_YEAR || (peer.not_before <= now && now < peer.not_after)
+    Offset::UTC.to_datetime(now).year() < FIRST_YEAR || (peer.not_before <= now && now < peer.not_after)
 }
 
 /// Issues a certificate with the content of the present one, if that is not valid now.
@@ -108,8 +110,8 @@ pub(crate) fn replace_invalid(data: &Path, identity: &ReloadingIdentity) -> Resu
     let chain = ca.issue(key.csr_pem(), &contents, DEFAULT_VALIDITY)?;
     identity.replace(&key.into_identity(&chain.pem, current.ca_pem())?)?;
     tracing::warn!(
-        from = %peer.not_before,
-        until = %peer.not_after,
+        from = %timestamps::certificate_date(peer.not_before),
+        until = %timestamps::certificate_date(peer.not_after),
         "this server's certificate was not valid at the present time; it has issued a new one to itself"
     );
     Ok(())

@@ -10,12 +10,13 @@ use ec_daemon::identity::{Identity, IdentityError, KeyRequest};
 use ec_wire::clock::WRONG_MS;
 use ec_wire::error::Chain;
 use ec_wire::sync::blocking;
+use ec_wire::timestamps;
 use ecconfigd_api::accounts::issued_to;
 use ecconfigd_api::app::{App, CertificateRequest, Issued};
 use ecconfigd_replica::actor::Actor;
 use ecconfigd_replica::core::Readiness;
 use ecconfigd_replica::state::node_key;
-use time::OffsetDateTime;
+use jiff::Timestamp;
 use tokio::time::Instant;
 
 use crate::setup::machine::host_name;
@@ -115,11 +116,11 @@ fn is_on_record(app: &App, identity: &Identity) -> bool {
 
 /// Whether the renewal has been due for longer than correct clocks differ.
 fn is_overdue(identity: &Identity) -> bool {
-    identity.peer().renewal_due() + Duration::from_millis(WRONG_MS) < OffsetDateTime::now_utc()
+    identity.peer().renewal_due() + Duration::from_millis(WRONG_MS) < Timestamp::now()
 }
 
-fn until(moment: OffsetDateTime) -> Duration {
-    Duration::try_from(moment - OffsetDateTime::now_utc()).unwrap_or_default()
+fn until(moment: Timestamp) -> Duration {
+    timestamps::between(Timestamp::now(), moment).unwrap_or_default()
 }
 
 /// Why the server's certificate was not renewed.
@@ -154,6 +155,6 @@ pub async fn renew_now(app: &App, names: &[String]) -> Result<(), RenewalError> 
     let (identity, fresh) = (app.identity.clone(), key.into_identity(&fresh.certificate_pem, &fresh.ca_pem)?);
     // Writes and syncs several files.
     blocking(move || identity.replace(&fresh)).await??;
-    tracing::info!(until = %app.identity.current().peer().not_after, "the server's certificate is renewed");
+    tracing::info!(until = %timestamps::certificate_date(app.identity.current().peer().not_after), "the server's certificate is renewed");
     Ok(())
 }

@@ -4,11 +4,13 @@
 use std::str::FromStr;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use ec_wire::units::HumanDuration;
-use time::format_description::well_known::Rfc3339;
-use time::{Date, Month, OffsetDateTime, PrimitiveDateTime, Time, UtcOffset};
+use ec_wire::timestamps;
+use ec_wire::units::{HumanDuration, parse_duration};
+use jiff::civil::{Date, Time, Weekday};
+use jiff::tz::Offset;
+use jiff::{Timestamp, ToSpan as _};
 
-use crate::local_time::{self, rfc3339_local};
+use crate::local_time::{self, local_date};
 
 const DAY_US: u64 = 86_400_000_000;
 const MONTHS: [&str; 12] = ["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"];
@@ -38,7 +40,7 @@ impl Moment {
 
     /// The end of the day, if a whole day was typed.
     pub fn end_of_day_us(self) -> Option<u64> {
-        local(local_date(self.us).filter(|_| self.is_day)?.next_day()?, Time::MIDNIGHT)
+        local(local_date(self.us).tomorrow().ok().filter(|_| self.is_day)?, Time::midnight())
     }
 
     /// The time as the end of a range: behind its start, also if that was before midnight.
@@ -59,7 +61,7 @@ impl FromStr for Moment {
 fn parse(text: &str, now: u64) -> Option<Moment> {
     let text = text.trim();
     let fixed = |us| Moment { us, is_clock: false, is_day: false };
-    if let Ok(time) = OffsetDateTime::parse(text, &Rfc3339) {
+    if let Some(time) = timestamps::parse(text) {
         return us_of(time).map(fixed);
     }
     if let Some(seconds) = text.strip_prefix('@') {
@@ -96,46 +98,36 @@ fn ago(text: &str) -> Option<u64> {
         return None;
     }
     words.chunks(2).try_fold(0_u64, |sum, pair| {
-        let count = match pair[0] {
-            "a" | "an" | "one" => 1,
-            number => number.parse::<u64>().ok()?,
-        };
-        let seconds = match pair[1].trim_suffix('s') {
-            "sec" | "second" => 1,
-            "min" | "minute" => 60,
-            "h" | "hr" | "hour" => 3_600,
-            "day" => 86_400,
-            "week" => 604_800,
-            _ => return None,
-        };
-        sum.checked_add(count.checked_mul(seconds * 1_000_000)?)
+        let count = if matches!(pair[0], "a" | "an" | "one") { 1 } else { pair[0].parse::<u64>().ok()? };
+        let unit = if pair[1] == "hs" { "h" } else { pair[1] };
+        sum.checked_add(parse_duration(&format!("{count}{unit}"))?.as_micros().try_into().ok()?)
     })
 }
 
 /// The parts of a point in time, as far as they were typed.
 #[derive(Debug, Default)]
 struct Typed {
-    year: Option<i32>,
-    month: Option<u8>,
-    day: Option<u8>,
+    year: Option<i16>,
+    month: Option<i8>,
+    day: Option<i8>,
     /// Hour, minute, second, microsecond.
-    clock: Option<(u8, u8, u8, u32)>,
-    offset: Option<UtcOffset>,
+    clock: Option<(i8, i8, i8, i32)>,
+    offset: Option<Offset>,
 }
 
 impl Typed {
     /// Adds a word; `None` if it has no meaning here.
     fn add(&mut self, word: &str, now: u64) -> Option<()> {
-        let today = local_date(now)?;
+        let today = local_date(now);
         if let Some(days) = match word {
             "today" => Some(0),
             "yesterday" => Some(1),
             _ => days_since(word, today),
         } {
-            return self.set_date(today - time::Duration::days(days));
+            return self.set_date(today.checked_sub(days.days()).ok()?);
         }
         if let Some(month) = MONTHS.iter().position(|month| word.starts_with(month)) {
-            self.month = u8::try_from(month + 1).ok();
+            self.month = i8::try_from(month + 1).ok();
             return Some(());
         }
         if let Some(clock) = self.clock.as_mut().filter(|_| matches!(word, "am" | "pm")) {
@@ -149,25 +141,24 @@ impl Typed {
         if word.contains(':') || word.ends_with("am") || word.ends_with("pm") {
             return self.set_clock(word);
         }
-        let numbers: Option<Vec<i32>> = word.split(['-', '/', '.']).map(|part| part.parse().ok()).collect();
+        let numbers: Option<Vec<i16>> = word.split(['-', '/', '.']).map(|part| part.parse().ok()).collect();
         match numbers?[..] {
             [year, month, day] if year > 31 => self.set_numbers(year, month, day),
             // With slashes, the order would be a guess.
             [day, month, year] if year > 31 && word.contains('.') => self.set_numbers(year, month, day),
             [year] if year > 31 => self.year.replace(year).is_none().then_some(()),
-            [day] => self.day.replace(u8::try_from(day).ok()?).is_none().then_some(()),
+            [day] => self.day.replace(i8::try_from(day).ok()?).is_none().then_some(()),
             _ => None,
         }
     }
 
-    fn set_numbers(&mut self, year: i32, month: i32, day: i32) -> Option<()> {
-        let month = Month::try_from(u8::try_from(month).ok()?).ok()?;
-        self.set_date(Date::from_calendar_date(year, month, u8::try_from(day).ok()?).ok()?)
+    fn set_numbers(&mut self, year: i16, month: i16, day: i16) -> Option<()> {
+        self.set_date(Date::new(year, month.try_into().ok()?, day.try_into().ok()?).ok()?)
     }
 
     fn set_date(&mut self, date: Date) -> Option<()> {
         let is_first = self.year.is_none() && self.month.is_none() && self.day.is_none();
-        (self.year, self.month, self.day) = (Some(date.year()), Some(date.month().into()), Some(date.day()));
+        (self.year, self.month, self.day) = (Some(date.year()), Some(date.month()), Some(date.day()));
         is_first.then_some(())
     }
 
@@ -193,22 +184,22 @@ impl Typed {
     }
 
     fn resolve(self, now: u64) -> Option<Moment> {
-        let today = local_date(now)?;
+        let today = local_date(now);
         let (hour, minute, second, us) = self.clock.unwrap_or_default();
-        let time = Time::from_hms_micro(hour, minute, second, us).ok()?;
+        let time = Time::new(hour, minute, second, us * 1000).ok()?;
         let at = |date: Date| match self.offset {
-            Some(offset) => us_of(PrimitiveDateTime::new(date, time).assume_offset(offset)),
+            Some(offset) => us_of(offset.to_timestamp(date.to_datetime(time)).unwrap_or(Timestamp::MAX)),
             None => local(date, time),
         };
         let is_clock = self.month.is_none() && self.day.is_none() && self.year.is_none();
         if is_clock {
             self.clock?;
             let us = at(today)?;
-            let us = if us > now { at(today.previous_day()?)? } else { us };
+            let us = if us > now { at(today.yesterday().ok()?)? } else { us };
             return Some(Moment { us, is_clock, is_day: false });
         }
-        let (month, day) = (Month::try_from(self.month?).ok()?, self.day?);
-        let of_year = |year| Date::from_calendar_date(year, month, day).ok().and_then(at);
+        let (month, day) = (self.month?, self.day?);
+        let of_year = |year| Date::new(year, month, day).ok().and_then(at);
         let us = match self.year {
             Some(year) => of_year(year)?,
             // The last such day.
@@ -221,50 +212,49 @@ impl Typed {
 /// The days since the last day of this name.
 fn days_since(word: &str, today: Date) -> Option<i64> {
     let day = WEEKDAYS.iter().position(|day| word.starts_with(day) && (word.len() == 3 || word.ends_with("day")))?;
-    let today = usize::from(today.weekday().number_days_from_monday());
-    i64::try_from((today + 7 - day) % 7).ok()
+    Some(today.weekday().since(Weekday::from_monday_zero_offset(day.try_into().ok()?).ok()?).into())
 }
 
-fn of_half(hour: u8, half: &str) -> Option<u8> {
+fn of_half(hour: i8, half: &str) -> Option<i8> {
     (1..=12).contains(&hour).then(|| hour % 12 + if half == "pm" { 12 } else { 0 })
 }
 
 /// `z`, `utc`, `+01:00`, `-0500`.
-fn offset_of(word: &str) -> Option<UtcOffset> {
+fn offset_of(word: &str) -> Option<Offset> {
     if matches!(word, "z" | "utc" | "gmt") {
-        return Some(UtcOffset::UTC);
+        return Some(Offset::UTC);
     }
     let sign = if word.starts_with('-') { -1 } else { 1 };
     let digits: String = word.strip_prefix(['+', '-'])?.chars().filter(|c| *c != ':').collect();
-    let hours = digits.get(..2)?.parse::<i8>().ok()?;
-    let minutes = if digits.len() == 2 { 0 } else { digits.get(2..4)?.parse::<i8>().ok()? };
-    (digits.len() <= 4).then(|| UtcOffset::from_hms(sign * hours, sign * minutes, 0).ok()).flatten()
+    let hours = digits.get(..2)?.parse::<i32>().ok()?;
+    let minutes = if digits.len() == 2 { 0 } else { digits.get(2..4)?.parse::<i32>().ok()? };
+    if digits.len() > 4 || !(0..60).contains(&minutes) {
+        return None;
+    }
+    Offset::from_seconds(sign * (hours * 3_600 + minutes * 60)).ok()
 }
 
-fn us_of(time: OffsetDateTime) -> Option<u64> {
-    u64::try_from(time.unix_timestamp_nanos() / 1000).ok()
-}
-
-/// The date on the machine's clock.
-fn local_date(now: u64) -> Option<Date> {
-    OffsetDateTime::parse(&rfc3339_local(now), &Rfc3339).ok().map(OffsetDateTime::date)
+fn us_of(time: Timestamp) -> Option<u64> {
+    u64::try_from(time.as_microsecond()).ok()
 }
 
 /// The local time as microseconds since 1970.
 fn local(date: Date, time: Time) -> Option<u64> {
-    let seconds = local_time::seconds_of((date.year(), date.month().into(), date.day()), time.as_hms())?;
-    Some(seconds * 1_000_000 + u64::from(time.microsecond()))
+    let day = (date.year().into(), date.month().cast_unsigned(), date.day().cast_unsigned());
+    let [hour, minute, second] = [time.hour(), time.minute(), time.second()].map(i8::cast_unsigned);
+    let seconds = local_time::seconds_of(day, (hour, minute, second))?;
+    Some(seconds * 1_000_000 + u64::from(time.subsec_nanosecond().cast_unsigned() / 1000))
 }
 
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+    use crate::local_time::rfc3339_local;
 
     /// Friday, 18 December 2026, 21:45:30 on the machine's clock.
     fn now() -> u64 {
-        local(Date::from_calendar_date(2026, Month::December, 18).unwrap(), Time::from_hms(21, 45, 30).unwrap())
-            .unwrap()
+        local(Date::constant(2026, 12, 18), Time::constant(21, 45, 30, 0)).unwrap()
     }
 
     #[test]
@@ -291,6 +281,9 @@ mod tests {
             ("an hour and 15 minutes ago", "2026-12-18T20:30:30"),
             ("2 days ago", "2026-12-16T21:45:30"),
             ("10m", "2026-12-18T21:35:30"),
+            ("1h30m", "2026-12-18T20:15:30"),
+            ("15 mins 1 hr ago", "2026-12-18T20:30:30"),
+            ("21:40:05", "2026-12-18T21:40:05"),
             ("10m ago", "2026-12-18T21:35:30"),
             ("-1h", "2026-12-18T20:45:30"),
             ("now", "2026-12-18T21:45:30"),

@@ -14,10 +14,10 @@ use ec_daemon::identity::{
     tls,
 };
 use ec_wire::{EnrollRequest, EnrollResponse, RenewRequest, RenewResponse};
+use jiff::Timestamp;
 use rustls::{HandshakeKind, NamedGroup};
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
-use time::OffsetDateTime;
 use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpListener;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
@@ -225,7 +225,7 @@ async fn only_valid_certificates_of_own_ca_are_accepted() {
     let me = request_whoami(&trust, &url, trust.identity("n2")).await.unwrap();
     assert_eq!(me.unwrap().0, "n2");
 
-    let long_ago = OffsetDateTime::now_utc() - 3 * DAY;
+    let long_ago = Timestamp::now() - 3 * DAY;
     trust.issue("old", DAY, long_ago).store(&trust.dir_of("old")).unwrap();
     let expired = ReloadingIdentity::load(trust.dir_of("old")).unwrap();
     request_whoami(&trust, &url, expired).await.unwrap_err();
@@ -263,7 +263,7 @@ async fn replaced_certificate_is_used_without_restart() {
     client.get_json::<Who>("/whoami").await.unwrap();
     let before = certificate_of(&trust, server.address).await;
     // Another process (`eccfg node enroll`, an administrator) replaces the files.
-    let fresh = trust.issue("n1", 2 * DEFAULT_VALIDITY, OffsetDateTime::now_utc());
+    let fresh = trust.issue("n1", 2 * DEFAULT_VALIDITY, Timestamp::now());
     fresh.store(&trust.dir_of("n1")).unwrap();
     within_deadline("the reload", changes.changed()).await.unwrap();
     let after = certificate_of(&trust, server.address).await;
@@ -272,7 +272,7 @@ async fn replaced_certificate_is_used_without_restart() {
     client.get_json::<Who>("/whoami").await.expect("the existing connection remains open");
 
     // The identity of another node is refused.
-    trust.issue("n2", DEFAULT_VALIDITY, OffsetDateTime::now_utc()).store(&trust.dir_of("n1")).unwrap();
+    trust.issue("n2", DEFAULT_VALIDITY, Timestamp::now()).store(&trust.dir_of("n1")).unwrap();
     server.identity.reload().unwrap_err();
     assert_eq!(server.identity.current().node(), "n1");
     stop.cancel();
@@ -353,8 +353,8 @@ async fn connections_to_a_server_end_with_its_ca() {
 async fn certificate_is_renewed_once_when_due() {
     let trust = Trust::new();
     // More than two thirds of its validity have passed, but it has not expired.
-    let due = trust.issue("n1", 8 * DAY, OffsetDateTime::now_utc() - 6 * DAY);
-    assert!(due.peer().renewal_due() < OffsetDateTime::now_utc() && due.peer().not_after > OffsetDateTime::now_utc());
+    let due = trust.issue("n1", 8 * DAY, Timestamp::now() - 6 * DAY);
+    assert!(due.peer().renewal_due() < Timestamp::now() && due.peer().not_after > Timestamp::now());
     due.store(&trust.dir_of("n1")).unwrap();
     let identity = ReloadingIdentity::load(trust.dir_of("n1")).unwrap();
     let mut changes = identity.changes();
@@ -379,13 +379,13 @@ async fn certificate_is_renewed_once_when_due() {
     };
     tokio::join!(renewing, waiting);
     assert_eq!(asked.load(Ordering::SeqCst), 1);
-    assert!(identity.current().peer().renewal_due() > OffsetDateTime::now_utc() + 50 * DAY);
+    assert!(identity.current().peer().renewal_due() > Timestamp::now() + 50 * DAY);
 }
 
 #[test]
 fn concurrent_readers_and_writers_keep_key_and_certificate_together() {
     let trust = Trust::new();
-    let now = OffsetDateTime::now_utc();
+    let now = Timestamp::now();
     let identities: Vec<_> = (1..=5).map(|days| trust.issue("n1", days * DAY, now)).collect();
     let dir = trust.dir_of("n1");
     identities[0].store(&dir).unwrap();
@@ -454,7 +454,7 @@ fn only_the_key_of_a_request_is_used() {
     let leaf = CertificateDer::from_pem_slice(chain.pem.as_bytes()).unwrap();
     let peer = Peer::from_certificate(&leaf).unwrap();
     assert_eq!((&*peer.node, peer.role), ("web1", NodeRole::Client));
-    assert!(peer.not_before < OffsetDateTime::now_utc() - Duration::from_secs(23 * 3600), "backdated for slow clocks");
+    assert!(peer.not_before < Timestamp::now() - Duration::from_secs(23 * 3600), "backdated for slow clocks");
     let text = format!("{:?}", x509_parser::parse_x509_certificate(&leaf).unwrap().1);
     assert!(!text.contains("evil.example") && !text.contains("key_cert_sign: true"), "{text}");
     let (_, parsed) = x509_parser::parse_x509_certificate(&leaf).unwrap();
@@ -534,7 +534,7 @@ async fn dates_count_unless_the_key_is_known() {
     use ec_daemon::identity::{Admission, tls};
     let trust = Trust::new();
     let server = trust.serve("n1", Router::new()).await;
-    let expired = trust.issue("n1", DAY, OffsetDateTime::now_utc() - 10 * DAY);
+    let expired = trust.issue("n1", DAY, Timestamp::now() - 10 * DAY);
     server.identity.replace(&expired).unwrap();
     let client = trust.identity("n2");
     let connects = async |known: &Identity| {

@@ -40,8 +40,7 @@ pub struct Owner {
 impl Owner {
     /// The current process.
     pub fn current(program: &str, node: &str) -> Self {
-        let now = time::OffsetDateTime::now_utc().replace_nanosecond(0).unwrap_or(time::OffsetDateTime::UNIX_EPOCH);
-        let since = now.format(&time::format_description::well_known::Rfc3339).unwrap_or_default();
+        let since = format!("{:.0}", jiff::Timestamp::now());
         Self { program: program.into(), node: node.into(), pid: std::process::id(), boot_id: boot_id(), since }
     }
 }

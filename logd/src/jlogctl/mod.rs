@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, CommandFactory as _, Parser, Subcommand};
 use ec_wire::error::Chain;
+use ec_wire::timestamps;
 use logd_journal::{JournalError, View};
 
 use crate::jlog::{JlogError, JlogJournal};
@@ -270,11 +271,8 @@ fn view(dir: &Path) -> Result<View, Failure> {
 
 /// Formats a time for people.
 fn time_text(us: u64) -> String {
-    let nanos = i128::from(us) * 1000;
-    time::OffsetDateTime::from_unix_timestamp_nanos(nanos)
-        .ok()
-        .and_then(|time| time.format(&time::format_description::well_known::Rfc3339).ok())
-        .unwrap_or_else(|| format!("{us} µs"))
+    let since_1970 = jiff::SignedDuration::from_micros(i64::try_from(us).unwrap_or(i64::MAX));
+    timestamps::format(since_1970).unwrap_or_else(|| format!("{us} µs"))
 }
 
 #[cfg(test)]

@@ -9,8 +9,7 @@
 
 use std::fmt;
 
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
+use ec_wire::timestamps;
 
 use crate::manager::catalog::AggregatedFile;
 use crate::path::rfc3339_local;
@@ -46,9 +45,9 @@ impl Cursor {
     pub fn parse(text: &str) -> Option<Self> {
         let (_, decimals) = text.split_once('.')?;
         let digits = &decimals[..decimals.find(|c: char| !c.is_ascii_digit())?];
-        let time = OffsetDateTime::parse(text, &Rfc3339).ok().filter(|_| digits.len() == 51)?;
+        let time = timestamps::parse(text).filter(|_| digits.len() == 51)?;
         Some(Self {
-            latest_us: u64::try_from(time.unix_timestamp_nanos() / 1000).ok()?,
+            latest_us: u64::try_from(time.as_microsecond()).ok()?,
             file: digits[9..19].parse().ok()?,
             offset: digits[19..34].parse().ok()?,
             since_us: digits[34..].parse().ok()?,

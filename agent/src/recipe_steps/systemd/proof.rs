@@ -9,9 +9,8 @@ use std::time::{Duration, SystemTime};
 
 use agent_core::work::units::is_firewall;
 use agent_core::{Cause, Discrepancy};
+use ec_wire::timestamps;
 use sha2::{Digest as _, Sha256};
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 
 use super::change::type_of;
 use super::decide::{ends_by_itself, is_inactive, is_spared, is_wrapper_of_package};
@@ -144,5 +143,5 @@ pub(super) fn start_of(unit: &Unit) -> Option<SystemTime> {
 /// Reads `Thu 2026-01-01 09:00:00 UTC`.
 fn parse_time(text: &str) -> Option<SystemTime> {
     let (_weekday, time) = text.strip_suffix(" UTC")?.split_once(' ')?;
-    OffsetDateTime::parse(&format!("{}Z", time.replace(' ', "T")), &Rfc3339).ok().map(SystemTime::from)
+    timestamps::parse(&format!("{time}Z"))?.try_into().ok()
 }

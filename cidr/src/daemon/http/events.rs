@@ -11,6 +11,7 @@ use cidr_engine::live::CountError;
 use cidr_engine::{Address, Day, Timestamp};
 use ec_daemon::http_server::HttpError;
 use ec_wire::sync::blocking;
+use ec_wire::timestamps;
 use http::HeaderMap;
 use http::header::CONTENT_TYPE;
 use serde::de::{SeqAccess, Visitor};
@@ -245,8 +246,7 @@ fn date(text: &str) -> Option<Timestamp> {
         None if !text.ends_with(['Z', 'z']) => text.push('Z'),
         _ => {}
     }
-    let time = time::OffsetDateTime::parse(&text, &time::format_description::well_known::Rfc3339);
-    Some(time.ok()?.unix_timestamp())
+    Some(timestamps::parse(&text)?.as_second())
 }
 
 /// `/remove?series=…&address=…`

@@ -16,8 +16,7 @@ use std::time::Duration;
 
 use ec_daemon::os::files;
 pub use ec_wire::daemons::duravip::HistoryEntry as Entry;
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
+use jiff::Timestamp;
 
 /// Number of entries kept in memory, and per file: days of a quiet cluster, and everything of an eventful
 /// hour.
@@ -59,7 +58,7 @@ impl History {
     pub fn record(&self, what: &'static str, detail: impl Into<String>) {
         let detail = detail.into();
         tracing::info!(what, "{detail}");
-        let time = OffsetDateTime::now_utc().format(&Rfc3339).unwrap_or_default();
+        let time = Timestamp::now().to_string();
         let entry = Entry { time, what: what.into(), detail };
         let _ = self.disk.try_send(WriterRequest::Entry(entry.clone()));
         let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);

@@ -3,9 +3,8 @@
 use std::collections::BTreeSet;
 
 use ec_wire::columns::columns;
+use ec_wire::timestamps;
 use ec_wire::{SecretInfo, SecretUse, SecretVersion};
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 
 use crate::client::ConfigClient;
 use crate::connect::Access;
@@ -109,6 +108,6 @@ fn use_row(used: &SecretUse) -> Vec<String> {
 }
 
 pub(super) fn shown_time(time_ms: Option<u64>) -> String {
-    let time = time_ms.and_then(|ms| OffsetDateTime::from_unix_timestamp(i64::try_from(ms / 1000).ok()?).ok());
-    time.and_then(|time| time.format(&Rfc3339).ok()).unwrap_or_else(|| "-".into())
+    let seconds = time_ms.map(|ms| jiff::SignedDuration::from_secs((ms / 1000).cast_signed()));
+    seconds.and_then(timestamps::format).unwrap_or_else(|| "-".into())
 }

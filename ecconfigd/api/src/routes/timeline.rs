@@ -6,12 +6,11 @@ use axum::Json as JsonBody;
 use axum::extract::State;
 use ec_wire::Problem;
 use ec_wire::timeline::{Timeline, TimelineCommit, TimelineEntry};
+use ec_wire::timestamps;
 use ecconfigd_replica::core::Core;
 use ecconfigd_replica::entry::{FindingEpisode, MAX_ENDED_FINDINGS, RepoName, RevisionRecord, rfc3339};
 use ecconfigd_replica::error::{Error, Result};
 use serde::Deserialize;
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
 
@@ -48,9 +47,9 @@ async fn list(
     Query(query): Query<TimelineQuery>,
 ) -> std::result::Result<JsonBody<Timeline>, ApiError> {
     authorize(&caller, Action::ReadCluster)?;
-    let since = OffsetDateTime::parse(&query.since, &Rfc3339)
-        .map_err(|_| ApiError::new(Code::Invalid, "since must be a time such as 2026-12-18T21:40:00Z"))?;
-    let since_ms = u64::try_from(since.unix_timestamp_nanos() / 1_000_000).unwrap_or(0);
+    let since = timestamps::parse(&query.since)
+        .ok_or_else(|| ApiError::new(Code::Invalid, "since must be a time such as 2026-12-18T21:40:00Z"))?;
+    let since_ms = u64::try_from(since.as_millisecond()).unwrap_or(0);
     let core = app.core.clone();
     app.blocking(move || Ok(JsonBody(read(&core, &caller, since_ms)?))).await
 }

@@ -20,13 +20,14 @@ use ec_daemon::identity::Peer;
 use ec_daemon::telemetry::RequestId;
 use ec_wire::X_REQUEST_ID;
 use ec_wire::sync::locked;
+use ec_wire::timestamps;
 use ecconfigd_replica::peer;
 use http::{HeaderValue, Request, Response};
 use hyper::body::Incoming;
 use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use time::OffsetDateTime;
+use jiff::Timestamp;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
@@ -328,11 +329,10 @@ fn plain_http() -> bytes::Bytes {
 
 /// Waits until a time of the wall clock. Checks again every hour, because the clock may be set and the
 /// machine may sleep.
-async fn until(moment: OffsetDateTime) {
+async fn until(moment: Timestamp) {
     const RECHECK: Duration = Duration::from_secs(3600);
     loop {
-        let left = moment - OffsetDateTime::now_utc();
-        let Ok(left) = Duration::try_from(left) else { return };
+        let Some(left) = timestamps::between(Timestamp::now(), moment) else { return };
         if left.is_zero() {
             return;
         }

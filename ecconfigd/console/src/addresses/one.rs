@@ -13,9 +13,9 @@ use ecconfigd_api::accounts::Action;
 use ecconfigd_api::extract::Path;
 use ecconfigd_api::problem::{ApiError, Code};
 use futures::future::select_ok;
+use jiff::Timestamp;
 use maud::{Html, html};
 use serde::{Deserialize as _, Serialize};
-use time::OffsetDateTime;
 
 use super::{PROGRAM, hidden};
 use crate::ask::{NodeReply, groups_with, is_heard};
@@ -194,7 +194,7 @@ impl Address {
     fn owners(&self) -> Html {
         let acquired = self.events.iter().rev().filter(|event| event.what == "acquire");
         let turns = acquired.filter_map(|event| Some((event.node.clone(), second(&event.time)?)));
-        owners("Owners", &turns.collect::<Vec<_>>(), OffsetDateTime::now_utc().unix_timestamp())
+        owners("Owners", &turns.collect::<Vec<_>>(), Timestamp::now().as_second())
     }
 }
 

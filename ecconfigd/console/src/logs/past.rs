@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use ec_wire::NodeInfo;
 use ec_wire::daemons::logd::{LagHistory, PastLag};
+use jiff::Timestamp;
 use maud::{Html, html};
-use time::OffsetDateTime;
 
 use super::PROGRAM;
 use crate::ask::nodes_with;
@@ -60,7 +60,7 @@ pub(super) fn pictures(past: &[PastLag]) -> Html {
     let most = |readers: &[Reader<'_>]| readers.iter().flat_map(|one| &one.steps).map(|(_, seconds)| *seconds).max();
     let mut logs: Vec<_> = logs.into_iter().collect();
     logs.sort_by_key(|(_, readers)| std::cmp::Reverse(most(readers)));
-    let now = OffsetDateTime::now_utc().unix_timestamp();
+    let now = Timestamp::now().as_second();
     html! {
         @for (log, readers) in logs.iter().take(PICTURED) {
             @let lines: Vec<_> = readers.iter().map(|one| TimeSeries { name: one.name, steps: &one.steps }).collect();

@@ -2,10 +2,11 @@
 
 use ec_daemon::client::escape;
 use ec_wire::text::shell_word;
+use ec_wire::timestamps;
+use jiff::SignedDuration;
+use jiff::tz::Offset;
 use regex_syntax::hir::{Capture, Hir, HirKind};
 use serde::Deserialize;
-use time::format_description::well_known::Rfc3339;
-use time::{Duration, OffsetDateTime};
 
 pub(super) const LINES: usize = 200;
 /// About the most bars of a histogram.
@@ -202,8 +203,9 @@ pub(super) fn trace_address(id: &str, time: &str, manager: &str) -> String {
 }
 
 fn days_before(time: &str, days: i64) -> Option<String> {
-    let time = OffsetDateTime::parse(time, &Rfc3339).ok()?;
-    time.checked_sub(Duration::days(days))?.format(&Rfc3339).ok()
+    let (_, offset) = timestamps::parse_local(time)?;
+    let earlier = timestamps::parse(time)?.checked_sub(SignedDuration::from_hours(24 * days)).ok()?;
+    Some(if offset == Offset::UTC { earlier.to_string() } else { earlier.display_with_offset(offset).to_string() })
 }
 
 #[cfg(test)]

@@ -1,7 +1,8 @@
 //! The axes of charts. Positions are percentages, so a chart has any width and its labels keep their size.
 
+use ec_wire::timestamps;
+use jiff::SignedDuration;
 use maud::{Html, html};
-use time::OffsetDateTime;
 
 pub(crate) const HOUR: i64 = 3600;
 pub(crate) const DAY: i64 = 24 * HOUR;
@@ -92,19 +93,19 @@ fn short(number: i64) -> String {
 }
 
 fn label(second: i64, step: i64) -> String {
-    let Ok(time) = OffsetDateTime::from_unix_timestamp(second) else { return String::new() };
-    match step {
-        _ if second % DAY == 0 => format!("{:.3} {}", time.month().to_string(), time.day()),
-        ..60 => format!("{:02}:{:02}:{:02}", time.hour(), time.minute(), time.second()),
-        _ => format!("{:02}:{:02}", time.hour(), time.minute()),
-    }
+    let Some(time) = timestamps::utc(SignedDuration::from_secs(second)) else { return String::new() };
+    let form = match step {
+        _ if second % DAY == 0 => "%b %-d",
+        ..60 => "%T",
+        _ => "%R",
+    };
+    time.strftime(form).to_string()
 }
 
 /// A time with its zone, and with its seconds unless they are 0.
 pub(crate) fn utc(second: i64) -> String {
-    let Ok(time) = OffsetDateTime::from_unix_timestamp(second) else { return String::new() };
-    let seconds = if time.second() == 0 { String::new() } else { format!(":{:02}", time.second()) };
-    format!("{} {:02}:{:02}{seconds} UTC", time.date(), time.hour(), time.minute())
+    let Some(time) = timestamps::utc(SignedDuration::from_secs(second)) else { return String::new() };
+    time.strftime(if time.second() == 0 { "%F %R UTC" } else { "%F %T UTC" }).to_string()
 }
 
 #[cfg(test)]

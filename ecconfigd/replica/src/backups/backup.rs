@@ -114,7 +114,7 @@ impl Backups<'_> {
     /// Not after the node was removed from this cluster, or got a certificate of it: then another machine may
     /// have taken over its name. Nor after the node has returned with a newer certificate: then this one is a copy.
     pub async fn readmit(self, actor: &Actor, peer: &Peer) -> Result<bool> {
-        let issued_ms = u64::try_from(peer.issued().unix_timestamp_nanos() / 1_000_000).unwrap_or(0);
+        let issued_ms = u64::try_from(peer.issued().as_millisecond()).unwrap_or(0);
         let since_backup = |restore: &RestoreRecord| {
             (restore.backup_time_ms.saturating_sub(CLOCK_SKEW_MS)..=restore.restored_time_ms).contains(&issued_ms)
         };
@@ -138,7 +138,7 @@ impl Backups<'_> {
             serial: String::new(),
             fingerprint: peer.fingerprint.to_string(),
             issued_time_ms: issued_ms,
-            not_after_time_ms: u64::try_from(peer.not_after.unix_timestamp()).unwrap_or(0) * 1000,
+            not_after_time_ms: u64::try_from(peer.not_after.as_second()).unwrap_or(0) * 1000,
         };
         match self.core.nodes().get(&name) {
             Ok(known) if known.subcluster != subcluster => return Ok(false),

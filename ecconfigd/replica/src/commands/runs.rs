@@ -17,7 +17,7 @@ use ec_wire::AccountRole;
 use ec_wire::runs::RunOrder;
 use ec_wire::spec::{DeclaredBy, NodeSpec};
 use ec_wire::text::shell_word;
-use time::OffsetDateTime;
+use jiff::Timestamp;
 
 use super::Order;
 use crate::actor::Actor;
@@ -144,7 +144,7 @@ impl Runs<'_> {
                 continue;
             }
             let reports = parse_reports(&self.core.reports().of_node(&node.name)?);
-            let agent = NodeEvidence::new(&node.name, &reports, &Contacts::default(), OffsetDateTime::now_utc());
+            let agent = NodeEvidence::new(&node.name, &reports, &Contacts::default(), Timestamp::now());
             for service in services {
                 // A service without revisions was never installed.
                 let Some(heads) = rollout::heads_of(node, agent.runs_of(&service)) else { continue };

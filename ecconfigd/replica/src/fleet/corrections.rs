@@ -10,7 +10,7 @@ use ec_wire::changes::{ChangesRequest, NodeChanges};
 use ec_wire::error::Chain;
 use ec_wire::report::Report;
 use ec_wire::sync::blocking;
-use time::OffsetDateTime;
+use jiff::Timestamp;
 
 use crate::core::Core;
 use crate::entry::{NodeName, NodeRecord, ReportRecord};
@@ -39,7 +39,7 @@ impl Core {
         }
         follow_uptime(&mut report, previous.as_ref(), self.view().clock_now_ms());
         // Whether the agent is heard does not matter here.
-        let before = NodeEvidence::new(node, previous.as_slice(), &Contacts::default(), OffsetDateTime::UNIX_EPOCH);
+        let before = NodeEvidence::new(node, previous.as_slice(), &Contacts::default(), Timestamp::UNIX_EPOCH);
         self.record_corrections(node, before, &report.progress.repos).await?;
         Ok(report)
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use ec_wire::report::{HeldService, Partial, Report};
-use time::OffsetDateTime;
+use jiff::Timestamp;
 
 use crate::core::Core;
 use crate::entry::{NodeName, RepoName};
@@ -39,7 +39,7 @@ impl Core {
 /// Returns the revisions of most services of a node, and the services that run others or have failed.
 pub(crate) fn runs_of_services(node: &NodeName, report: &Report) -> Partial {
     // Whether the agent is heard makes no difference to what its node runs.
-    let agent = NodeEvidence::new(node, std::slice::from_ref(report), &Contacts::default(), OffsetDateTime::UNIX_EPOCH);
+    let agent = NodeEvidence::new(node, std::slice::from_ref(report), &Contacts::default(), Timestamp::UNIX_EPOCH);
     let mut runs = Partial { revisions: agent.runs_of_others().clone(), held: BTreeMap::new() };
     for name in report.partial.iter().flat_map(|partial| partial.held.keys()) {
         let held = agent.held().and_then(|held| held.get(name).cloned());

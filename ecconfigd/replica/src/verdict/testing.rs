@@ -9,8 +9,8 @@ use ec_wire::uptime::{Absence, AbsenceKind, Uptime};
 use ec_wire::{
     FailureCause, Head, MANUAL_STEP, NodeFailure, NodeHealth, ReportState, ServiceHealth, ServiceState, version,
 };
+use jiff::Timestamp;
 use serde_json::json;
-use time::OffsetDateTime;
 
 use crate::entry::NodeName;
 use crate::verdict::evidence::{Contacts, NodeEvidence};
@@ -135,6 +135,6 @@ impl Node {
             ago: self.unheard_s.map(|seconds| (name.clone(), Duration::from_secs(seconds))).into_iter().collect(),
             uncertain: self.unheard_s.is_none().then(|| "the servers have just started".to_owned()),
         };
-        NodeEvidence::new(&name, std::slice::from_ref(&self.report), &contacts, OffsetDateTime::UNIX_EPOCH)
+        NodeEvidence::new(&name, std::slice::from_ref(&self.report), &contacts, Timestamp::UNIX_EPOCH)
     }
 }

@@ -10,7 +10,8 @@ mod trust;
 use std::sync::Arc;
 use std::time::Duration;
 
-use time::OffsetDateTime;
+use ec_wire::timestamps;
+use jiff::Timestamp;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
@@ -178,14 +179,14 @@ impl Renewer {
                 Ok(()) => {
                     backoff.reset();
                     urgent.reset();
-                    tracing::info!(until = %self.identity.current().peer().not_after, "certificate renewed");
+                    tracing::info!(until = %timestamps::certificate_date(self.identity.current().peer().not_after), "certificate renewed");
                     continue;
                 }
                 Err(error) => self.log_failure(&error),
             }
-            let pause = match Duration::try_from(self.identity.current().peer().not_after - OffsetDateTime::now_utc()) {
-                Ok(left) => backoff.next_delay().min(left.max(Duration::from_secs(1))),
-                Err(_) => urgent.next_delay(),
+            let pause = match timestamps::between(Timestamp::now(), self.identity.current().peer().not_after) {
+                Some(left) => backoff.next_delay().min(left.max(Duration::from_secs(1))),
+                None => urgent.next_delay(),
             };
             if stop.run_until_cancelled(tokio::time::sleep(pause)).await.is_none() {
                 return;
@@ -213,12 +214,13 @@ impl Renewer {
     }
 
     fn log_failure(&self, error: &IdentityError) {
-        let until = self.identity.current().peer().not_after;
+        let end = self.identity.current().peer().not_after;
+        let until = timestamps::certificate_date(end);
         let hint = refusal_hint(error);
         let error = Chain(error);
         if let Some(hint) = hint {
             tracing::error!(%error, hint, %until, "the servers refuse to renew the certificate");
-        } else if until <= OffsetDateTime::now_utc() {
+        } else if end <= Timestamp::now() {
             tracing::error!(%error, %until, "the certificate has expired, or this machine's clock is ahead; will retry");
         } else {
             tracing::warn!(%error, %until, "cannot renew the certificate, will retry");
@@ -243,5 +245,5 @@ fn due_in(peer: &Peer) -> Duration {
     if peer.is_of_the_future() {
         return Duration::ZERO;
     }
-    (peer.renewal_due() - OffsetDateTime::now_utc()).try_into().unwrap_or(Duration::ZERO)
+    timestamps::between(Timestamp::now(), peer.renewal_due()).unwrap_or_default()
 }

@@ -2,14 +2,14 @@
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
+use jiff::Timestamp;
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName, DnType,
     ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, SanType, SerialNumber,
 };
 use rustls_pki_types::CertificateDer;
-use time::OffsetDateTime;
 use zeroize::Zeroizing;
 
 use super::peer::{cluster_id_of, cluster_name_of, subject_of, uri_of, uri_of_cluster};
@@ -23,13 +23,13 @@ pub const DEFAULT_VALIDITY: Duration = Duration::from_secs(90 * 24 * 3600);
 /// and those issued by a node with a fast clock are accepted by others. A certificate with a shorter validity
 /// is backdated by that validity only; otherwise two thirds of its life, after which it is renewed, would
 /// have passed at the start.
-pub(super) const BACKDATE: time::Duration = time::Duration::days(1);
+pub(super) const BACKDATE: Duration = Duration::from_hours(24);
 /// Longer than the life of any machine that trusts the CA.
-const CA_VALIDITY: time::Duration = time::Duration::days(30 * 365);
+const CA_VALIDITY: Duration = Duration::from_hours(30 * 365 * 24);
 
 /// The CA is valid from 2020-01-01, before any cluster was created: nothing could replace a CA that is not
 /// valid yet, because the clock was ahead when the cluster was created.
-const CA_VALID_FROM: time::Duration = time::Duration::days(18_262);
+const CA_VALID_FROM: Timestamp = Timestamp::constant(1_577_836_800, 0);
 
 const CA_FILE: &str = "ca.pem";
 const CA_KEY_FILE: &str = "ca-key.pem";
@@ -81,7 +81,7 @@ pub struct CertChain {
     pub pem: String,
     pub ca_pem: String,
     /// The end of the node's certificate's validity.
-    pub not_after: OffsetDateTime,
+    pub not_after: Timestamp,
 }
 
 impl Ca {
@@ -113,10 +113,8 @@ impl Ca {
     }
 
     fn self_signed(name: &str, cluster_name: &str, cluster_id: &str, key: &KeyPair) -> Result<Self, IdentityError> {
-        let now = OffsetDateTime::now_utc();
-        let mut params = CertificateParams::default();
-        params.not_before = (OffsetDateTime::UNIX_EPOCH + CA_VALID_FROM).min(now - BACKDATE);
-        params.not_after = now + CA_VALIDITY;
+        let now = Timestamp::now();
+        let mut params = valid_between(CA_VALID_FROM.min(now - BACKDATE), now + CA_VALIDITY);
         params.serial_number = Some(serial());
         params.distinguished_name = names([
             (DnType::CommonName, name),
@@ -197,7 +195,7 @@ impl Ca {
     /// Issues a certificate, which is valid for `validity` from now. It is backdated by up to a day, see
     /// `BACKDATE`.
     pub fn issue(&self, csr_pem: &str, node: &NodeCert, validity: Duration) -> Result<CertChain, IdentityError> {
-        self.issue_at(csr_pem, node, validity, OffsetDateTime::now_utc())
+        self.issue_at(csr_pem, node, validity, Timestamp::now())
     }
 
     /// Like [`Ca::issue`], with the time `now`.
@@ -206,7 +204,7 @@ impl Ca {
         csr_pem: &str,
         node: &NodeCert,
         validity: Duration,
-        now: OffsetDateTime,
+        now: Timestamp,
     ) -> Result<CertChain, IdentityError> {
         let params = self.node_params(node, now, validity)?;
         // This verifies the request's signature. Only its public key is used; its names and extensions are
@@ -217,20 +215,18 @@ impl Ca {
             .signed_by(&request.public_key, &self.issuer)
             .map_err(IdentityError::crypto("sign the node's certificate"))?;
         let pem = format!("{}{}", pem::encode_certificate(certificate.der()), self.certificate_pem);
-        Ok(CertChain { pem, ca_pem: self.certificate_pem.clone(), not_after: params.not_after })
+        Ok(CertChain { pem, ca_pem: self.certificate_pem.clone(), not_after: now + validity })
     }
 
     fn node_params(
         &self,
         node: &NodeCert,
-        now: OffsetDateTime,
+        now: Timestamp,
         validity: Duration,
     ) -> Result<CertificateParams, IdentityError> {
         check_node_name(&node.node)?;
         check_subcluster_name(&node.subcluster)?;
-        let mut params = CertificateParams::default();
-        params.not_before = now - BACKDATE.min(time::Duration::try_from(validity).unwrap_or(BACKDATE));
-        params.not_after = now + validity;
+        let mut params = valid_between(now - BACKDATE.min(validity), now + validity);
         params.serial_number = Some(serial());
         params.distinguished_name = names([
             (DnType::CommonName, &node.node),
@@ -321,6 +317,15 @@ fn names<const N: usize>(entries: [(DnType, &str); N]) -> DistinguishedName {
 
 pub(super) fn ia5(text: &str) -> Result<rcgen::string::Ia5String, IdentityError> {
     text.try_into().map_err(IdentityError::crypto("write a name into a certificate"))
+}
+
+/// rcgen takes the times of another library, which are made from `SystemTime`.
+fn valid_between(not_before: Timestamp, not_after: Timestamp) -> CertificateParams {
+    let system_time = |time| SystemTime::try_from(time).expect("the system's time has 64 bits of seconds");
+    let mut params = CertificateParams::default();
+    params.not_before = system_time(not_before).into();
+    params.not_after = system_time(not_after).into();
+    params
 }
 
 /// A random 16-byte serial number, so that two voters never issue the same. The first bits make it positive

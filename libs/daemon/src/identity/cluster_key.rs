@@ -11,10 +11,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ec_wire::text::encoding::{DecodeError, decoded};
+use jiff::Timestamp;
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, KeyPair, KeyUsagePurpose, SanType, SerialNumber};
 use rustls_pki_types::PrivatePkcs8KeyDer;
 use sha2::{Digest as _, Sha256};
-use time::OffsetDateTime;
 use zeroize::Zeroizing;
 
 use super::ca::ia5;
@@ -71,7 +71,7 @@ impl ClusterKey {
         let request = KeyRequest::generate(node)?;
         let certificate = NodeCert::new(node, subcluster, NodeRole::Client);
         // Issued certificates are backdated by a day, and must not begin before 1970.
-        let start = OffsetDateTime::UNIX_EPOCH + time::Duration::days(1);
+        let start = Timestamp::UNIX_EPOCH + Duration::from_hours(24);
         let chain = ca.issue_at(request.csr_pem(), &certificate, VALIDITY, start)?;
         request.into_identity(&chain.pem, &chain.ca_pem)?.store(dir)?;
         ReloadingIdentity::load(dir)
@@ -132,7 +132,7 @@ mod tests {
         let key = ClusterKey(Zeroizing::new([11; 32]));
         let identity = key.identity("n1", "default", dir.path()).unwrap().current();
         let own = identity.peer();
-        let (start, year) = (OffsetDateTime::UNIX_EPOCH, time::Duration::days(365));
+        let (start, year) = (Timestamp::UNIX_EPOCH, Duration::from_hours(365 * 24));
         assert!(own.not_before <= start && own.not_after > start + year * 499, "{own:?}");
     }
 

@@ -4,12 +4,14 @@ use std::collections::HashSet;
 use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
+use std::time::Duration;
 
+use ec_wire::timestamps;
+use jiff::Timestamp;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
 use sha2::{Digest as _, Sha256};
-use time::OffsetDateTime;
-use x509_parser::prelude::{FromDer as _, GeneralName, ParsedExtension, X509Certificate, X509Name};
+use x509_parser::prelude::{ASN1Time, FromDer as _, GeneralName, ParsedExtension, X509Certificate, X509Name};
 
 use super::IdentityError;
 use super::ca::BACKDATE;
@@ -71,8 +73,8 @@ pub struct Peer {
     pub role: NodeRole,
     /// The fingerprint of the certificate itself.
     pub fingerprint: Fingerprint,
-    pub not_before: OffsetDateTime,
-    pub not_after: OffsetDateTime,
+    pub not_before: Timestamp,
+    pub not_after: Timestamp,
     /// The fingerprint of its public key.
     pub key: Fingerprint,
     /// The fingerprint of its issuer's name, which tells the CAs of one cluster apart.
@@ -99,8 +101,8 @@ impl Peer {
             subcluster,
             role,
             fingerprint: Fingerprint::of(der),
-            not_before: validity.not_before.to_datetime(),
-            not_after: validity.not_after.to_datetime(),
+            not_before: timestamp(validity.not_before),
+            not_after: timestamp(validity.not_after),
             key: Fingerprint::of_bytes(certificate.public_key().raw),
             issuer: Fingerprint::of_bytes(certificate.issuer().as_raw()),
         })
@@ -116,23 +118,27 @@ impl Peer {
 
     /// Whether the certificate will only become valid: a clock was ahead when it was issued, or is behind.
     pub fn is_of_the_future(&self) -> bool {
-        self.not_before > OffsetDateTime::now_utc()
+        self.not_before > Timestamp::now()
     }
 
     /// Whether the certificate has expired by this machine's clock.
     pub fn has_expired(&self) -> bool {
-        self.not_after <= OffsetDateTime::now_utc()
+        self.not_after <= Timestamp::now()
     }
 
     /// When the CA issued the certificate, which it backdates.
-    pub fn issued(&self) -> OffsetDateTime {
-        self.not_before + BACKDATE.min((self.not_after - self.not_before) / 2)
+    pub fn issued(&self) -> Timestamp {
+        self.not_before + BACKDATE.min(self.validity() / 2)
     }
 
     /// The time of renewal: after two thirds of the certificate's validity, which leaves a third to retry
     /// while servers are unavailable.
-    pub fn renewal_due(&self) -> OffsetDateTime {
-        self.not_before + (self.not_after - self.not_before) * 2 / 3
+    pub fn renewal_due(&self) -> Timestamp {
+        self.not_before + self.validity() * 2 / 3
+    }
+
+    fn validity(&self) -> Duration {
+        timestamps::between(self.not_before, self.not_after).unwrap_or_default()
     }
 }
 
@@ -184,8 +190,13 @@ pub(super) fn subject_of(ca: &CertificateDer<'_>) -> Vec<u8> {
     X509Certificate::from_der(ca).map(|(_, certificate)| certificate.subject().as_raw().to_vec()).unwrap_or_default()
 }
 
-pub(super) fn end_of(ca: &CertificateDer<'_>) -> Option<OffsetDateTime> {
-    X509Certificate::from_der(ca).ok().map(|(_, certificate)| certificate.validity().not_after.to_datetime())
+pub(super) fn end_of(ca: &CertificateDer<'_>) -> Option<Timestamp> {
+    X509Certificate::from_der(ca).ok().map(|(_, certificate)| timestamp(certificate.validity().not_after))
+}
+
+/// A certificate without an end has the last second of 9999, which is after the last timestamp.
+fn timestamp(time: ASN1Time) -> Timestamp {
+    Timestamp::from_second(time.timestamp()).unwrap_or(Timestamp::MAX)
 }
 
 /// The host names (in lower case) and IP addresses that a certificate is valid for.

@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use ec_wire::timestamps;
 use rustls::client::ResolvesClientCert;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
@@ -151,7 +152,7 @@ impl ReloadingIdentity {
                 tracing::warn!(%dir, %error, "cannot reload the identity");
             }
             if matches!(reloaded, Ok(true)) {
-                tracing::info!(%dir, until = %self.current().peer().not_after, "certificate reloaded");
+                tracing::info!(%dir, until = %timestamps::certificate_date(self.current().peer().not_after), "certificate reloaded");
             }
             last_failure = failure;
         }

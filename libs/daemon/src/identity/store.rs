@@ -250,7 +250,7 @@ impl Identity {
     }
 
     /// When the CA expires.
-    pub fn ca_not_after(&self) -> Option<time::OffsetDateTime> {
+    pub fn ca_not_after(&self) -> Option<jiff::Timestamp> {
         peer::end_of(self.ca())
     }
 

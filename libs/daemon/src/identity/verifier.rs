@@ -74,7 +74,7 @@ impl Verifier {
             Admission::AlsoUnrecorded if !self.identity.knows_as_removed(&peer) => Ok(now),
             _ if self.identity.refuses(&peer) => Err(CertificateError::Revoked.into()),
             Admission::AlsoKnown(keys) if keys.knows(&peer) => {
-                let issued_s = u64::try_from(peer.issued().unix_timestamp()).unwrap_or(0);
+                let issued_s = u64::try_from(peer.issued().as_second()).unwrap_or(0);
                 Ok(UnixTime::since_unix_epoch(Duration::from_secs(issued_s)))
             }
             Admission::Present | Admission::AlsoUnrecorded | Admission::AlsoKnown(_) => Ok(now),

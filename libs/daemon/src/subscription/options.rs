@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use clap::Args;
+use ec_wire::timestamps;
 
 use super::{Settings, Subscription, Wanted};
 use crate::client::{ApiClient, SERVERS_FILE};
@@ -200,7 +201,7 @@ fn maintain_identity(
     let Some(identity) = identity else { return };
     let peer = identity.current().peer().clone();
     if peer.has_expired() {
-        tracing::warn!(until = %peer.not_after, "by this machine's clock the node's certificate has expired");
+        tracing::warn!(until = %timestamps::certificate_date(peer.not_after), "by this machine's clock the node's certificate has expired");
     }
     shutdown.spawn(program_trust::follow(program.into(), identity.clone(), shutdown.token()));
     if let Some(client) = client {

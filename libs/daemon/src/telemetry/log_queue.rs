@@ -10,9 +10,8 @@ use std::io::{self, Write};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use jiff::Timestamp;
 use serde_json::json;
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 
 use super::LogFormat;
 
@@ -134,7 +133,7 @@ impl LogQueue {
     }
 
     fn dropped_message(&self, lines: u64) -> Vec<u8> {
-        let now = OffsetDateTime::now_utc().format(&Rfc3339).unwrap_or_default();
+        let now = Timestamp::now().to_string();
         let message = "log lines were dropped because stderr was not read in time";
         let line = match self.format {
             LogFormat::Text => format!("{now}  WARN {message} lines={lines}\n"),

@@ -74,7 +74,7 @@ mod tests {
         assert_eq!(value(&rendered, "logd_lines_total"), 3.0);
         assert!(value(&rendered, "process_resident_memory_bytes") > 1e5);
         assert!(value(&rendered, "process_open_fds") >= 3.0);
-        let now = time::OffsetDateTime::now_utc().unix_timestamp() as f64;
+        let now = jiff::Timestamp::now().as_second() as f64;
         let started = value(&rendered, "process_start_time_seconds");
         assert!((now - started).abs() < 24.0 * 3600.0, "started at {started}, now {now}");
         assert!(rendered.contains(r#"eccluster_build_info{program="logd",node="n1","#), "{rendered}");

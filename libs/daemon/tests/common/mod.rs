@@ -9,8 +9,8 @@ use ec_daemon::identity::{Ca, DEFAULT_VALIDITY, Identity, KeyRequest, NodeCert, 
 use ec_wire::ServerUrl;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::service::TowerToHyperService;
+use jiff::Timestamp;
 use rustls::ServerConfig;
-use time::OffsetDateTime;
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 
@@ -30,7 +30,7 @@ impl Trust {
         Self { ca: Ca::create("test").unwrap(), dir: tempfile::tempdir().unwrap() }
     }
 
-    pub fn issue(&self, node: &str, validity: Duration, now: OffsetDateTime) -> Identity {
+    pub fn issue(&self, node: &str, validity: Duration, now: Timestamp) -> Identity {
         let key = KeyRequest::generate(node).unwrap();
         let cert = NodeCert::new(node, "default", NodeRole::Voter);
         let chain = self.ca.issue_at(key.csr_pem(), &cert, validity, now).unwrap();
@@ -43,7 +43,7 @@ impl Trust {
 
     /// Issues an identity and stores it on disk.
     pub fn identity(&self, node: &str) -> Arc<ReloadingIdentity> {
-        self.issue(node, DEFAULT_VALIDITY, OffsetDateTime::now_utc()).store(&self.dir_of(node)).unwrap();
+        self.issue(node, DEFAULT_VALIDITY, Timestamp::now()).store(&self.dir_of(node)).unwrap();
         ReloadingIdentity::load(self.dir_of(node)).unwrap()
     }
 

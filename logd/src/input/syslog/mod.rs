@@ -18,6 +18,8 @@ use std::net::IpAddr;
 
 pub(super) use frames::Frames;
 
+use ec_wire::timestamps;
+
 use crate::path::rfc3339_local;
 
 /// `user.notice`, for messages without a priority.
@@ -120,7 +122,7 @@ fn names_no_machine(host: &[u8]) -> bool {
 }
 
 fn is_rfc3339(text: &str) -> bool {
-    time::OffsetDateTime::parse(text, &time::format_description::well_known::Rfc3339).is_ok()
+    timestamps::parse_local(text).is_some()
 }
 
 /// What precedes the tag of a message in the old format.

@@ -11,20 +11,20 @@ use std::fs::{File, TryLockError};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
+use ec_client::agent_files;
 use ec_daemon::identity::Identity;
 use ec_daemon::os::files::{self, FileError};
 use ec_daemon::os::node_files::{BOOT, DEFAULT_CONFIG_DIR, ECCFG, IDENTITY};
 use ec_daemon::proxy::PASSWORD_FILE;
 use ec_wire::error::Chain;
+use jiff::Timestamp;
 use nix::unistd::{AccessFlags, access};
 use serde::{Deserialize, Serialize};
-use time::OffsetDateTime;
-use time::macros::format_description;
 
 use super::programs::Program;
+use crate::Ui;
 use crate::error::CommandError;
 use crate::pool::TOKEN_FILE;
-use crate::{Ui, agent};
 
 const RECORD: &str = "leaving.json";
 const DATA: &str = "/var/lib/eccluster";
@@ -111,14 +111,13 @@ impl Departure {
         }
         // A server's identity is a link into its data directory.
         let linked = directory.read_link().ok().and_then(|target| Some(config.join(target.parent()?)));
-        let label =
-            OffsetDateTime::now_utc().format(format_description!("left-[year][month][day]-[hour][minute][second]"));
+        let label = Timestamp::now().strftime("left-%Y%m%d-%H%M%S").to_string();
         Ok(Some(Self {
             config: config.to_owned(),
             node: identity.node().to_owned(),
             subcluster: identity.peer().subcluster.clone(),
             certificate,
-            label: label.expect("a time has all these parts"),
+            label,
             server_data: linked.filter(|data| data.join("ecconfigd.toml").exists()),
             servers: Vec::new(),
             ending: None,
@@ -163,7 +162,7 @@ impl Departure {
     }
 
     fn archive_config(&self) -> Result<PathBuf, FileError> {
-        agent::left::mark(&self.working_copy(), &self.label)?;
+        agent_files::mark_left(&self.working_copy(), &self.label)?;
         let archive = self.config.join(&self.label);
         files::create_dirs(&archive, 0o700)?;
         rename_if_present(&self.config.join(TOKEN_FILE), &archive.join(TOKEN_FILE))?;

@@ -15,8 +15,8 @@ use ec_wire::sync::locked;
 use ecconfigd_replica::core::Core;
 use ecconfigd_replica::entry::NodeRecord;
 use ecconfigd_replica::error::Result;
+use jiff::Timestamp;
 use rustls::{AlertDescription, CertificateError};
-use time::OffsetDateTime;
 
 use super::conditions::{OF_AGENT, Stored};
 use crate::app::App;
@@ -78,7 +78,7 @@ pub(super) fn nodes(core: &Core, survey: &Survey) -> Result<BTreeMap<String, Sou
 
 fn has_valid_certificate(app: &App) -> bool {
     let identity = app.identity.current();
-    (identity.peer().not_before..identity.peer().not_after).contains(&OffsetDateTime::now_utc())
+    (identity.peer().not_before..identity.peer().not_after).contains(&Timestamp::now())
 }
 
 /// Returns the addresses of a node's server, of its entry in `cluster.toml`, and of its agent's reports. Blocks.

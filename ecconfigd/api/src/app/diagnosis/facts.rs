@@ -22,7 +22,7 @@ use ecconfigd_replica::node_entries::owed::Owed;
 use ecconfigd_replica::pool_silence::Outage;
 use ecconfigd_replica::rollout::{Pause, TakenAlong};
 use ecconfigd_replica::verdict::evidence::{Contacts, NodeEvidence, parse_reports};
-use time::OffsetDateTime;
+use jiff::Timestamp;
 
 use super::conditions::{OF_AGENT, OF_SERVER, Stored};
 use super::date_refusals::{self, Source};
@@ -195,7 +195,7 @@ impl AuthorityFacts {
             server_names.push(ServerNames { server: member.node.to_string(), is_voter: member.voter, names });
         }
         Ok(Self {
-            end_ms: end.map(|end| u64::try_from(end.unix_timestamp()).unwrap_or(0) * 1000),
+            end_ms: end.map(|end| u64::try_from(end.as_second()).unwrap_or(0) * 1000),
             lacking: view.rotation().map(|rotation| lacking_nodes(&view, rotation)),
             behind: app.programs_behind(&view)?,
             rotated_ms: view.authority.as_ref().map_or(0, |authority| authority.finished_time_ms),
@@ -214,7 +214,7 @@ impl NodeFacts {
     fn read(core: &Core, record: Arc<NodeRecord>, contacts: &Contacts, needs: &RequiredDaemons) -> Result<Self> {
         let name = &record.name;
         let reports = parse_reports(&core.reports().of_node(name)?);
-        let agent = NodeEvidence::new(name, &reports, contacts, OffsetDateTime::now_utc());
+        let agent = NodeEvidence::new(name, &reports, contacts, Timestamp::now());
         let failure = agent.failure().map(|failure| core.effects().blame(&record, &agent, failure));
         let first_service = failure.as_ref().and_then(|failure| failure.service.as_ref());
         let mut other_failures = Vec::new();

@@ -33,8 +33,8 @@ use ecconfigd_replica::fleet::Retried;
 use ecconfigd_replica::verdict::evidence::{Contacts, NodeEvidence, parse_reports};
 use ecconfigd_replica::verdict::{health_with_target, service_verdict};
 use http::StatusCode;
+use jiff::Timestamp;
 use serde::Deserialize;
-use time::OffsetDateTime;
 use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
 
@@ -287,7 +287,7 @@ impl App {
         self.wait_min_revision(&global, min).await?;
         let (contacts, needs) = tokio::join!(self.core.agents().contacts(), self.required_daemons());
         let (group, head) = (self.core.group(), self.core.repos().head(&global)?);
-        let now = OffsetDateTime::now_utc();
+        let now = Timestamp::now();
         let cluster = Arc::clone(&self.newest_cluster);
         Ok(NodesView { core: self.core.clone(), caller, details, group, head, cluster, contacts, needs, now })
     }
@@ -305,7 +305,7 @@ struct NodesView {
     cluster: Arc<newest_cluster::Cache>,
     contacts: Contacts,
     needs: Arc<RequiredDaemons>,
-    now: OffsetDateTime,
+    now: Timestamp,
 }
 
 impl NodesView {

@@ -15,6 +15,7 @@ use axum::response::{IntoResponse as _, Response};
 use ec_daemon::enroll::reissue::{Claim, verify};
 use ec_daemon::identity::{JoinToken, TokenScope};
 use ec_wire::error::Chain;
+use ec_wire::timestamps;
 use ec_wire::version;
 use ec_wire::{
     EnrollRequest, EnrollResponse, JoinRequest, JoinResponse, NodeRole, NodeTokenRequest, NodeTokenResponse, Problem,
@@ -293,8 +294,8 @@ async fn reissue(
             "the certificate of {} is valid here since {} and until {}: the clock of that machine or of this server is \
              wrong",
             caller.name(),
-            claim.peer.not_before,
-            claim.peer.not_after
+            timestamps::certificate_date(claim.peer.not_before),
+            timestamps::certificate_date(claim.peer.not_after)
         );
         return Err(ApiError::new(Code::Invalid, message));
     }
@@ -303,7 +304,7 @@ async fn reissue(
 
 impl App {
     async fn renew_expired(&self, claim: Claim, csr_pem: String, from: IpAddr) -> Result<Response, ApiError> {
-        let end_ms = u64::try_from(claim.peer.not_after.unix_timestamp()).unwrap_or(0) * 1000;
+        let end_ms = u64::try_from(claim.peer.not_after.as_second()).unwrap_or(0) * 1000;
         let detail = format!("it expired at {}", rfc3339(end_ms));
         // Checked first, because identifying the node may put its certificate on record.
         if Duration::from_millis(now_ms().saturating_sub(end_ms)) > self.limits.current().certificate_grace {

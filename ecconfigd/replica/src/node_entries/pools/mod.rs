@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use ec_wire::error::Chain;
 use ec_wire::sync::blocking;
-use time::OffsetDateTime;
+use jiff::Timestamp;
 use tokio::time::{Instant, sleep};
 
 use self::due::{Due, Subject};
@@ -182,7 +182,7 @@ fn is_evidence(core: &Core, node: &NodeName, contacts: &Contacts) -> Result<bool
 /// Blocks.
 fn agent_of(core: &Core, node: &NodeName, contacts: &Contacts) -> Result<NodeEvidence> {
     let reports = parse_reports(&core.reports().of_node(node)?);
-    Ok(NodeEvidence::new(node, &reports, contacts, OffsetDateTime::now_utc()))
+    Ok(NodeEvidence::new(node, &reports, contacts, Timestamp::now()))
 }
 
 async fn mark_ready(core: &Core, pool: &Arc<PoolRecord>, contacts: &Arc<Contacts>) -> Result<()> {

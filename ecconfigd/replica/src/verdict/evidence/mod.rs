@@ -12,14 +12,14 @@ use std::time::Duration;
 use ec_wire::actions::Update;
 use ec_wire::daemon_report::DaemonReport;
 use ec_wire::report::{HeldService, Probation, Report, WARNING_MARK};
+use ec_wire::timestamps;
 use ec_wire::units::HumanDuration;
 use ec_wire::uptime::Uptime;
 use ec_wire::{
     EDITS_STEP, FailureCause, Head, MANUAL_STEP, NOT_PROBED, NodeFailure, NodeReport, ReportState, ServiceHealth,
     ServiceState, Target,
 };
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
+use jiff::{SignedDuration, Timestamp};
 
 use self::agent_report::{Evidence, failed_step};
 use crate::entry::{NodeName, ReportRecord};
@@ -34,7 +34,7 @@ const CONNECTED_WITHIN: Duration = Duration::from_secs(2);
 /// The program whose reports and connections count.
 pub const AGENT: &str = "agent";
 /// The servers' clocks differ a little, so a new report may seem to be so far in the future.
-const REPORT_LEAD: time::Duration = time::Duration::seconds(2);
+const REPORT_LEAD: SignedDuration = SignedDuration::from_secs(2);
 /// The longest reason in a rollout.
 const REASON_CHARS: usize = 300;
 /// A warning may name two files and a command.
@@ -73,7 +73,7 @@ pub struct NodeEvidence {
 
 impl NodeEvidence {
     /// `reports` are those of all programs on the node.
-    pub fn new(node: &NodeName, reports: &[Report], contacts: &Contacts, now: OffsetDateTime) -> NodeEvidence {
+    pub fn new(node: &NodeName, reports: &[Report], contacts: &Contacts, now: Timestamp) -> NodeEvidence {
         let whole = reports.iter().find(|report| report.progress.program == AGENT);
         let report = whole.map(|report| report.progress.clone());
         // The servers' memory is lost when all of them restart; the time of the last report is not.
@@ -335,9 +335,9 @@ pub(crate) fn first_line(text: &str) -> String {
 }
 
 /// The time since a report. A report of the future has no age: it would keep a dead agent heard until its date.
-fn age(time: &str, now: OffsetDateTime) -> Option<Duration> {
-    let time = OffsetDateTime::parse(time, &Rfc3339).ok()?;
-    (time - now <= REPORT_LEAD).then(|| Duration::try_from(now - time).unwrap_or_default())
+fn age(time: &str, now: Timestamp) -> Option<Duration> {
+    let time = timestamps::parse(time)?;
+    (time.duration_since(now) <= REPORT_LEAD).then(|| timestamps::between(time, now).unwrap_or_default())
 }
 
 /// The reports of a node's programs. A later build may have stored a format that this one does not know.
@@ -361,7 +361,8 @@ mod tests {
     use super::*;
     use crate::verdict::health_with_target;
 
-    const NOW: OffsetDateTime = time::macros::datetime!(2026-12-23 12:00 UTC);
+    /// 2026-12-23 12:00 UTC.
+    const NOW: Timestamp = Timestamp::constant(1_798_027_200, 0);
 
     fn head(revision: u64) -> Head {
         Head { revision, commit: "ab".repeat(20) }
