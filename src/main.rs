@@ -15,6 +15,7 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 use config_plan::templates;
+use ec_agent::{isolate, recipe_steps};
 use ec_daemon::control::record_panics;
 use ec_daemon::{command_line, relocation};
 
@@ -29,7 +30,7 @@ pub(crate) struct Program {
 /// All programs; `install` and `install-links` create a link for each.
 pub(crate) const PROGRAMS: &[Program] = &[
     Program { name: "ecconfigd", main: ecconfigd::main, command: ecconfigd::cli::command },
-    Program { name: "eccfg", main: eccfg::main, command: eccfg::cli::command },
+    Program { name: "eccfg", main: eccfg_main, command: eccfg::cli::command },
     Program { name: "duravip", main: duravip::main, command: duravip::command },
     Program {
         name: "logd",
@@ -100,6 +101,15 @@ fn main() -> ExitCode {
             reload::main(&options).map_or_else(|failure| failure.report(), |()| ExitCode::SUCCESS)
         }
         Command::Internal(internal) => up::internal(internal),
+    }
+}
+
+/// Runs `eccfg`, or a helper that the agent starts under that name. Neither help nor completions mention the helpers.
+fn eccfg_main(arguments: Vec<OsString>) -> ExitCode {
+    match arguments.get(1).and_then(|first| first.to_str()) {
+        Some(isolate::NAME) => isolate::run(&arguments[1..]).into(),
+        Some(recipe_steps::NAME) => recipe_steps::run(&arguments[2..]).into(),
+        _ => eccfg::main(arguments, ec_agent::LINKED),
     }
 }
 

@@ -166,19 +166,27 @@ fn rooms_of_the_server_stay_apart() {
 /// Only the plan reaches the renderer, the daemons know no plan, and the library for users is no part of the product.
 #[test]
 fn plans_and_templates_have_only_these_importers() {
-    let importers = |name: &str| {
-        let mut found = Vec::new();
-        for dir in crates() {
-            let manifest: toml::Table = read(&dir.join("Cargo.toml")).parse().unwrap();
-            if manifest.get("dependencies").is_some_and(|all| all.get(name).is_some()) {
-                found.push(manifest["package"]["name"].as_str().unwrap().to_owned());
-            }
-        }
-        found.sort();
-        found
-    };
     assert_eq!(importers("config-templates"), ["config-plan"]);
     assert_eq!(importers("cluster"), ["compat"]);
-    let planners = ["ec-agent", "eccfg", "eccluster", "ecconfigd", "ecconfigd-api", "ecconfigd-replica"];
+    let planners = ["ec-agent", "ec-client", "eccfg", "eccluster", "ecconfigd", "ecconfigd-api", "ecconfigd-replica"];
     assert_eq!(importers("config-plan"), planners);
+}
+
+#[test]
+fn only_the_binary_imports_the_agent() {
+    assert_eq!(importers("ec-agent"), ["eccluster"]);
+    assert_eq!(importers("agent-core"), ["ec-agent"]);
+}
+
+/// The crates that depend on this one outside their tests, sorted.
+fn importers(name: &str) -> Vec<String> {
+    let mut found = Vec::new();
+    for dir in crates() {
+        let manifest: toml::Table = read(&dir.join("Cargo.toml")).parse().unwrap();
+        if manifest.get("dependencies").is_some_and(|all| all.get(name).is_some()) {
+            found.push(manifest["package"]["name"].as_str().unwrap().to_owned());
+        }
+    }
+    found.sort();
+    found
 }

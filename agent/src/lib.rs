@@ -23,8 +23,8 @@ mod facts;
 pub mod fault;
 mod follow;
 mod gatekeeper;
-pub mod install;
-pub mod left;
+mod install;
+mod left;
 mod mask;
 mod older_servers;
 mod os;
@@ -51,12 +51,12 @@ use std::time::{Duration, Instant};
 use ec_daemon::client::ApiClient;
 use ec_daemon::continuity::TargetGuard;
 use ec_daemon::delegation::{ApiUplink, Delegate};
-use ec_daemon::http_server::{MetricsError, MetricsOptions, serve_metrics};
+use ec_daemon::http_server::{MetricsError, serve_metrics};
 use ec_daemon::identity::{IdentityError, ReloadingIdentity};
 use ec_daemon::os::service_manager;
 use ec_daemon::os::shutdown::Shutdown;
 use ec_daemon::os::watch_dir::{DirWatch, WatchError};
-use ec_daemon::proxy::{self, ProxyError, ProxySetting};
+use ec_daemon::proxy::{self, ProxyError};
 use ec_daemon::relocation;
 use ec_lock::{DirLock, LockError, Owner};
 use ec_wire::error::Chain;
@@ -65,6 +65,7 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 use ec_client::client::ConfigClient;
+use ec_client::linked_agent::{LinkedAgent, Options, RunError};
 use ec_client::local_agent::AgentStatus;
 
 use config::Config;
@@ -86,27 +87,14 @@ use services::leftover;
 use services::turns::Turns;
 use stop::Stop;
 
-pub use config::managed_services;
 pub use services::isolate;
 
-/// What the agent is started with. `boot.toml` or a default stands in for what is absent here.
-#[derive(Clone, Debug)]
-pub struct Options {
-    /// Must be the name in the certificate.
-    pub node: Option<String>,
-    /// In the order to try.
-    pub servers: Vec<String>,
-    pub proxy: Option<ProxySetting>,
-    /// The working copy's root.
-    pub wc: PathBuf,
-    /// The directory of `boot.toml` and `agent.toml`.
-    pub config: PathBuf,
-    /// The directory of the agent's durable state; by default below `/var/lib/eccluster`.
-    pub data: Option<PathBuf>,
-    /// The directory of the node's key, certificate and CA.
-    pub identity: PathBuf,
-    pub metrics: MetricsOptions,
-}
+/// The agent's entry points, which the binary passes to the command line.
+pub const LINKED: LinkedAgent = LinkedAgent {
+    run: |options, shutdown| Box::pin(async { Ok(run(options, shutdown).await?) }),
+    search: install::adopt_locally::search,
+    write: install::adopt_locally::write,
+};
 
 /// Why the agent cannot start, or had to stop.
 #[derive(Debug, thiserror::Error)]
@@ -136,6 +124,15 @@ pub enum AgentError {
     /// The data directory, the working copy's parent or the control socket cannot be made.
     #[error("cannot start")]
     Start(#[source] Box<dyn std::error::Error + Send + Sync>),
+}
+
+impl From<AgentError> for RunError {
+    fn from(error: AgentError) -> RunError {
+        match error {
+            AgentError::Worktree(error) => RunError::Worktree(error),
+            other => RunError::Other(Box::new(other)),
+        }
+    }
 }
 
 /// Runs the agent until `shutdown` is triggered. An update that is running then may still end; if it takes

@@ -10,6 +10,7 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
+use ec_client::agent_files::spare_of;
 use ec_daemon::os::files::{self, FileError};
 use nix::unistd::{Uid, geteuid};
 use rustix::fs::StatVfs;
@@ -86,10 +87,6 @@ fn unless_missing(result: io::Result<()>, action: &'static str, path: PathBuf) -
         Err(source) if source.kind() != io::ErrorKind::NotFound => Err(FileError::Io { action, path, source }),
         _ => Ok(()),
     }
-}
-
-fn spare_of(path: &Path) -> PathBuf {
-    path.with_extension("spare").with_added_extension(path.extension().unwrap_or_default())
 }
 
 fn read<T: DeserializeOwned>(path: &Path) -> Option<(T, Vec<u8>)> {

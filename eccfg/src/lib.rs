@@ -1,4 +1,4 @@
-//! The command line `eccfg`. It also starts the node agent, which is [`ec_agent`].
+//! The command line `eccfg`. The binary passes in the node agent, as a [`LinkedAgent`].
 //!
 //! Everything that people and scripts do to the configuration goes through here. A working copy is an
 //! ordinary git working tree, which `eccfg` moves from one revision to the next atomically. Every change to
@@ -11,8 +11,7 @@
 //!   never blocks.
 //! * No secret reaches a log, the arguments of a child process, or the working copy's metadata.
 //!
-//! The server is never imported: the only shared code is `cluster` (types, HTTP client, gate) and `repos`
-//! (git).
+//! Neither the server nor the agent is imported. The shared code is in `libs/`, `config/` and `repos/`.
 
 mod arguments;
 mod choices;
@@ -52,7 +51,7 @@ use std::process::ExitCode;
 
 pub use commands::cli;
 pub use commands::node::enroll::Enrolment;
-pub use ec_agent as agent;
+use ec_client::linked_agent::LinkedAgent;
 use ec_client::trees;
 pub use ec_client::{client, local_agent, ownership, pool, selinux};
 use ec_daemon::proxy::{IGNORED_VARIABLES, argument_warning};
@@ -61,10 +60,10 @@ pub use output::Ui;
 
 /// Runs `eccfg` as a program; `args` begin with the program's name. Called for the link `eccfg` and for
 /// `eccluster eccfg …`.
-pub fn main(args: Vec<OsString>) -> ExitCode {
+pub fn main(args: Vec<OsString>, agent: LinkedAgent) -> ExitCode {
     let environment = Environment::from_process();
     let mut ui = Ui::from_process(&environment);
-    ExitCode::from(run(args.into_iter().skip(1), environment, &mut ui))
+    ExitCode::from(run(args.into_iter().skip(1), environment, agent, &mut ui))
 }
 
 /// Returns a client with the user's stored login, for the other programs of this binary. It never prompts.
@@ -84,15 +83,8 @@ pub async fn stored_login() -> Result<ec_daemon::client::ApiClient, ec_daemon::c
 
 /// Runs one command and returns its exit status; `args` are without the program's name. The command sees
 /// nothing of the process but what it is passed, so that tests can call it, too.
-pub fn run(args: impl IntoIterator<Item = OsString>, environment: Environment, ui: &mut Ui) -> u8 {
+pub fn run(args: impl IntoIterator<Item = OsString>, environment: Environment, agent: LinkedAgent, ui: &mut Ui) -> u8 {
     let args: Vec<OsString> = args.into_iter().collect();
-    // Internal to the agent, which starts this program with it; neither help nor completions mention it.
-    if args.first().is_some_and(|first| first == agent::isolate::NAME) {
-        return agent::isolate::run(&args);
-    }
-    if args.first().is_some_and(|first| first == agent::recipe_steps::NAME) {
-        return agent::recipe_steps::run(&args[1..]);
-    }
     let cli = match cli::parse(args, ui) {
         Ok(cli) => cli,
         Err(status) => return status,
@@ -103,7 +95,7 @@ pub fn run(args: impl IntoIterator<Item = OsString>, environment: Environment, u
         ui.warning(warning);
     }
     let has_proxy_variable = IGNORED_VARIABLES.iter().any(|name| environment.variable(name).is_some());
-    match commands::dispatch(cli, environment, ui) {
+    match commands::dispatch(cli, environment, agent, ui) {
         Ok(status) => status,
         Err(error) if has_proxy_variable => error::report(&proxy::with_option_hint(error), ui),
         Err(error) => error::report(&error, ui),

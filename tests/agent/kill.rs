@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::PathBuf;
 
+use ec_agent::fault as agent;
 use ec_wire::{ChangeRequest, MultiCommitRequest, MultiCommitResponse, RepoChanges, ReportState};
-use eccfg::agent::fault as agent;
 use lab::node::Node;
 use lab::{eventually, ok};
 use repos::worktree::fault as worktree;

@@ -170,7 +170,7 @@ impl<'a> Session<'a> {
         let answers = answers.iter().map(|answer| (*answer).to_owned()).collect();
         let terminal = Box::new(eccfg::prompt::ScriptedTerminal { answers, prompts: prompts.clone() });
         let mut ui = eccfg::Ui::with_streams(Box::new(out.clone()), Box::new(err.clone()), Some(terminal));
-        let status = eccfg::run(args.iter().map(Into::into), environment, &mut ui);
+        let status = eccfg::run(args.iter().map(Into::into), environment, ec_agent::LINKED, &mut ui);
         let args: Vec<String> = args.iter().map(|arg| quoted(arg)).collect();
         let _ = writeln!(self.transcript, "{below}$ eccfg {}   # on a terminal", args.join(" "));
         for line in prompts.borrow().iter().flat_map(|prompt| prompt.lines()) {

@@ -18,6 +18,7 @@ use config_documents::{Checkout, DocumentKind, Files as _, NodeConf};
 use config_plan::CLUSTER_FILE;
 use config_plan::templates::facts::{self, FILE};
 use ec_client::local_agent::AgentStatus;
+use ec_client::node_config::{is_managed, managed_services};
 use ec_daemon::control::{Router, programs};
 use ec_wire::error::Failure;
 use ec_wire::spec::NodeSpec;
@@ -27,7 +28,7 @@ use ec_wire::{Head, ReportState};
 use serde_json::{Map, Value};
 
 use self::outdated::Outdated;
-use super::config::{Config, declarations, is_managed, managed_services};
+use super::config::{Config, declarations};
 
 type Facts = Map<String, Value>;
 

@@ -8,15 +8,14 @@
 //! files that the layers give count: other nodes must not get this one's users, name and mounts.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
 
 use agent_core::{InstallEntry, MachinePath};
+use ec_client::adoption::{AdoptedFile, DeletedFile, Found};
 use ec_client::leftovers::is_leftover;
 use rustix::fs::{self, FileType};
-use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
-use super::access::{self, AccessError, FileState, Kind, NewDirectory, Ownership};
+use super::access::{self, AccessError, FileState, Kind};
 use super::change::is_within;
 use super::inventory::below;
 use super::origins::Listing;
@@ -72,115 +71,13 @@ impl Selection {
     }
 }
 
-/// A file of the machine that the repository can have.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct AdoptedFile {
-    /// On the machine.
-    pub path: String,
-    /// In the working copy.
-    pub layer: String,
-    pub content: Content,
-}
-
-impl AdoptedFile {
-    /// Writes the file into the working copy with this root, which may belong to any user.
-    pub fn write(&self, root: &Path) -> Result<(), AccessError> {
-        let shown = root.display().to_string();
-        let root = root.canonicalize().map_err(AccessError::io("open", &shown))?.display().to_string();
-        let owner = access::directory(&root)?.ok_or_else(|| AccessError::io("open", &root)(Errno::NOENT))?;
-        let owner = fs::fstat(&owner).map_err(AccessError::io("read", &root))?;
-        let (uid, gid) = (owner.st_uid, owner.st_gid);
-        for (end, _) in self.layer.match_indices('/') {
-            let path = format!("{root}/{}", &self.layer[..end]);
-            access::make_directory(
-                &NewDirectory { path: MachinePath::new(path), uid, gid, mode: 0o755 },
-                Ownership::Required,
-                None,
-            )?;
-        }
-        let (kind, data) = match &self.content {
-            Content::Link(target) => {
-                (Kind::Link { target: String::from_utf8_lossy(target).into_owned() }, b"".as_slice())
-            }
-            Content::File { data, executable } => {
-                let mode = if *executable { 0o755 } else { 0o644 };
-                (Kind::File { sha256: access::hash(data), mode }, data.as_slice())
-            }
-        };
-        access::put(&format!("{root}/{}", self.layer), &FileState { uid, gid, kind }, data, Ownership::Required, None)
-    }
-}
-
-/// An installed file that was deleted by hand.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct DeletedFile {
-    /// On the machine.
-    pub path: String,
-    /// In the working copy.
-    pub layer: String,
-}
-
-impl DeletedFile {
-    /// Deletes the file in the working copy with this root.
-    pub fn delete(&self, root: &Path) -> Result<(), AccessError> {
-        let shown = root.display().to_string();
-        let root = root.canonicalize().map_err(AccessError::io("open", &shown))?;
-        access::remove(&format!("{}/{}", root.display(), self.layer))
-    }
-}
-
-/// The path of a file that is left out, and why.
-pub type LeftOut = (String, String);
-
-/// What is found in the directory of an entry.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Found {
-    pub files: Vec<AdoptedFile>,
-    pub deleted: Vec<DeletedFile>,
-    pub left_out: Vec<LeftOut>,
-    /// One of these is, or may be, an edit that blocks updates.
-    pub misses_edit: bool,
-    /// The node's plan has secrets, so any file of the machine may contain a value.
-    pub node_has_secrets: bool,
-}
-
-impl Found {
-    /// Begins with the deleted files. A template stays: other files and other nodes are made from it, too.
-    fn of_deleted(deleted: Vec<DeletedFile>, wanted: &BTreeMap<MachinePath, WantedFile>) -> Found {
-        let (rendered, deleted): (Vec<DeletedFile>, Vec<DeletedFile>) = deleted
-            .into_iter()
-            .partition(|file| wanted.get(file.path.as_str()).is_some_and(|wanted| wanted.is_template));
-        let left_out = rendered.iter().map(|file| (file.path.clone(), from_template(&file.layer))).collect();
-        let node_has_secrets = wanted.values().any(|file| !file.secrets.is_empty());
-        Found { files: Vec::new(), deleted, left_out, misses_edit: !rendered.is_empty(), node_has_secrets }
-    }
-
-    /// Returns the SHA-256 of each regular file, by its path.
-    pub fn hashes(&self) -> BTreeMap<String, String> {
-        let hashed = |file: &AdoptedFile| match &file.content {
-            Content::File { data, .. } => Some((file.path.clone(), access::hash(data))),
-            Content::Link(_) => None,
-        };
-        self.files.iter().filter_map(hashed).collect()
-    }
-
-    /// Leaves out the files that may contain a value. `clean` are those that do not, or `None` if no agent has answered.
-    pub fn leave_out_secrets(&mut self, clean: Option<&BTreeSet<String>>) {
-        let why = match clean {
-            Some(_) => "it contains the value of a secret; commit a template with secret() in its place",
-            None if self.node_has_secrets => {
-                "only the agent knows whether it contains a secret, so the agent has to run"
-            }
-            None => return,
-        };
-        let is_doubtful = |file: &mut AdoptedFile| {
-            matches!(file.content, Content::File { .. }) && clean.is_none_or(|clean| !clean.contains(&file.path))
-        };
-        for file in self.files.extract_if(.., is_doubtful) {
-            self.left_out.push((file.path, why.to_owned()));
-            self.misses_edit = true;
-        }
-    }
+/// Begins with the deleted files. A template stays: other files and other nodes are made from it, too.
+fn found_of_deleted(deleted: Vec<DeletedFile>, wanted: &BTreeMap<MachinePath, WantedFile>) -> Found {
+    let (rendered, deleted): (Vec<DeletedFile>, Vec<DeletedFile>) =
+        deleted.into_iter().partition(|file| wanted.get(file.path.as_str()).is_some_and(|wanted| wanted.is_template));
+    let left_out = rendered.iter().map(|file| (file.path.clone(), from_template(&file.layer))).collect();
+    let node_has_secrets = wanted.values().any(|file| !file.secrets.is_empty());
+    Found { files: Vec::new(), deleted, left_out, misses_edit: !rendered.is_empty(), node_has_secrets }
 }
 
 fn from_template(template: &str) -> String {
@@ -193,7 +90,7 @@ pub fn find_all(
     wanted: &BTreeMap<MachinePath, WantedFile>,
     selection: &Selection,
 ) -> Result<Option<Found>, AccessError> {
-    let mut found = Found::of_deleted(deleted(selection, entries, wanted), wanted);
+    let mut found = found_of_deleted(deleted(selection, entries, wanted), wanted);
     let mut exists = false;
     for entry in entries.iter().filter(|entry| !entry.is_declared_path()) {
         let Some(inner) = find(entry, wanted, selection)? else {

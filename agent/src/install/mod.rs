@@ -17,6 +17,7 @@
 
 mod access;
 mod adopt;
+pub(crate) mod adopt_locally;
 pub(crate) mod cause;
 mod change;
 mod decide;
@@ -49,17 +50,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+#[cfg(test)]
+pub(crate) use agent_core::OwnKeys;
 use agent_core::work::files::{Layers, Share, Undone};
-pub use agent_core::{InstallEntry, MachinePath, OwnKeys};
+pub use agent_core::{InstallEntry, MachinePath};
 use agent_core::{Revisions, Service, TreePath};
 use config_documents::Files;
 use config_plan::{Change, PlanError, Planner};
+use ec_client::agent_files::{BEGUN, is_interrupted};
 use ec_daemon::os::files::FileError;
 use ec_wire::spec::NodeSpec;
 
 use super::{fault, with_spare};
 use access::{AccessError, Ownership, Stamp};
-pub use adopt::{AdoptedFile, DeletedFile, Found, Selection, find_all};
+#[cfg(test)]
+pub(crate) use adopt::{Selection, find_all};
 use change::{Changer, Side};
 use decide::Facts;
 pub(crate) use declared::declared_entry;
@@ -74,21 +79,15 @@ pub(crate) use plan::NotInstallable;
 use saved::Saved;
 pub(crate) use undone::{ChangedServices, changed_services};
 pub(crate) use wanted::source_entries;
+pub(crate) use wanted::wanted_files;
 use wanted::{Permissions, Selected, Wanted, WantedError};
-pub use wanted::{left_files, wanted_files};
 
-/// In the data directory: the journal of an installation that is checked, and of one that has begun.
+/// In the data directory: the journal of an installation that is checked.
 const NEXT: &str = "install.next";
-const BEGUN: &str = "install.journal";
 /// An empty file beside [`BEGUN`]. Without it, a lost journal would look like that of an installation which has ended.
 const BEGUN_MARK: &str = "installing";
 /// An empty directory on which checks mount what they need.
 const SCRATCH: &str = "scratch";
-
-/// Whether the agent with this data directory has stopped in the middle of an installation.
-pub fn is_interrupted(data: &Path) -> bool {
-    with_spare::exists(&data.join(BEGUN))
-}
 
 /// Removes a spare copy without its journal. A released agent leaves one if it ends an installation that this agent has begun.
 pub(crate) fn remove_outdated_spare(data: &Path) -> Result<(), FileError> {

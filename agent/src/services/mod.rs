@@ -16,19 +16,12 @@ use config_documents::schema::agent;
 use config_documents::schema::prerequisites::OnRemoval;
 use config_documents::services::Entry;
 use config_plan::reload::{managed_units, recipe_of};
-use ec_wire::spec::{DeclaredBy, DeclaredService};
+use ec_wire::spec::DeclaredService;
 
 use self::systemd::UnitCommand;
 use crate::downloads;
 use crate::install::declared_entry;
 use crate::recipe_steps::has_proof;
-
-/// Returns a service of `agent.toml`. `used` is its key `use`.
-/// `own` has the keys that an entry of `install` sets itself, by its position.
-pub(crate) fn local_service(document: &agent::Service, used: Option<&str>, own: impl Fn(usize) -> OwnKeys) -> Service {
-    let explicit_modes: Vec<bool> = (0..document.install.len()).map(|at| own(at).mode).collect();
-    service_of(document, config_plan::declare(document, DeclaredBy::Machine, &explicit_modes), used, own)
-}
 
 /// Returns a service of `services.toml`, as a plan has it.
 pub(crate) fn service_of_entry(Entry { service: document, written }: &Entry, declaration: DeclaredService) -> Service {
@@ -53,7 +46,8 @@ pub(crate) fn service_of_entry(Entry { service: document, written }: &Entry, dec
     }
 }
 
-fn service_of(
+/// `used` is the service's key `use`. `own` has the keys that an entry of `install` sets itself, by its position.
+pub(crate) fn service_of(
     document: &agent::Service,
     declaration: DeclaredService,
     used: Option<&str>,

@@ -15,6 +15,7 @@ use ec_daemon::identity::Ca;
 use ec_wire::changes::{ChangesRequest, NodeChanges};
 use ec_wire::managed::{Clearance, ClearanceRequest, FirstFacts};
 use ec_wire::report::Report;
+use ec_wire::spec::DeclaredBy;
 use ec_wire::{ClientError, Revert, SecretBytes, SecretFetch, ServiceHealth, ServiceState, Target};
 use ecconfigd_replica::in_process::Leader;
 use repos::PackLimits;
@@ -31,7 +32,7 @@ use crate::effects::{Effects, Shared};
 use crate::install::{Installer, OwnKeys};
 use crate::report::{Outbox, Reporter};
 use crate::rescue::Rescue;
-use crate::services::local_service;
+use crate::services::service_of;
 use crate::stop::Stop;
 use ec_client::update::{self, UpdateError};
 
@@ -224,7 +225,11 @@ fn start(
     }
     let document: Agent = parse_local("agent.toml", text.as_bytes()).unwrap();
     let own = OwnKeys { mode: broken == Some(Promise::Mode), owner: false };
-    let local = document.services.iter().map(|service| Arc::new(local_service(service, None, |_| own))).collect();
+    let mut local = Vec::new();
+    for service in &document.services {
+        let declaration = config_plan::declare(service, DeclaredBy::Machine, &vec![own.mode; service.install.len()]);
+        local.push(Arc::new(service_of(service, declaration, None, |_| own)));
+    }
     driver.configure(Settings { node: name.to_owned(), is_managed, reloads: true, ..Settings::default() }, local);
     (driver, outbox)
 }

@@ -3,13 +3,13 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use ec_client::linked_agent::{LinkedAgent, Options, RunError};
 use ec_daemon::http_server::MetricsOptions;
 use ec_daemon::identity::default_dir;
 use ec_daemon::os::shutdown::Shutdown;
 use ec_daemon::os::{heap, node_files};
 use ec_daemon::telemetry::{self, TelemetryOptions};
 
-use crate::agent::{self, AgentError, Options};
 use crate::context::Context;
 use crate::error::CommandError;
 use crate::working_copy;
@@ -44,7 +44,7 @@ pub struct Args {
     metrics: MetricsOptions,
 }
 
-pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
+pub async fn run(args: &Args, agent: LinkedAgent, cx: &mut Context<'_>) -> Result<u8, CommandError> {
     heap::limit(2, 256 << 10);
     telemetry::init(&TelemetryOptions::from_env())
         .map_err(|error| CommandError::caused_by("logging cannot start", error))?;
@@ -61,7 +61,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         identity: cx.environment.absolute(&args.identity),
         metrics: args.metrics,
     };
-    let outcome = agent::run(options, shutdown.clone()).await;
+    let outcome = (agent.run)(options, shutdown.clone()).await;
     if !shutdown.token().is_cancelled() {
         // Not a second time: that would cut the drain short, and the last report is still on its way.
         shutdown.trigger(ec_daemon::os::shutdown::Reason::Requested);
@@ -71,9 +71,9 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     outcome.map(|()| 0).map_err(command_error)
 }
 
-fn command_error(error: AgentError) -> CommandError {
+fn command_error(error: RunError) -> CommandError {
     match error {
-        AgentError::Worktree(error) => error.into(),
-        other => CommandError::caused_by("the agent cannot run", other),
+        RunError::Worktree(error) => error.into(),
+        RunError::Other(error) => CommandError::caused_by("the agent cannot run", error),
     }
 }

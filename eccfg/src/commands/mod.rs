@@ -60,6 +60,7 @@ mod validate;
 mod wait;
 mod watch;
 
+use ec_client::linked_agent::LinkedAgent;
 use ec_daemon::telemetry::{self, TelemetryOptions};
 use ec_wire::RevisionSpec;
 
@@ -137,7 +138,7 @@ pub enum Command {
 }
 
 /// Runs a command. Returns its exit status if it did not fail.
-pub fn dispatch(cli: Cli, environment: Environment, ui: &mut Ui) -> Result<u8, CommandError> {
+pub fn dispatch(cli: Cli, environment: Environment, linked: LinkedAgent, ui: &mut Ui) -> Result<u8, CommandError> {
     let mut cx = Context::new(environment, cli.common, ui);
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -145,14 +146,14 @@ pub fn dispatch(cli: Cli, environment: Environment, ui: &mut Ui) -> Result<u8, C
         .map_err(|source| CommandError::caused_by("the runtime cannot start", source))?;
     // The agent is a daemon and configures its log itself.
     if cx.options.debug && !matches!(cli.command, Command::Agent(_)) {
-        let log = "warn,eccfg=debug,cluster=debug,repos=debug".to_owned();
+        let log = "warn,eccfg=debug,ec_client=debug,ec_daemon=debug,repos=debug".to_owned();
         // In a process that runs several commands, as tests do, the first one's log stays.
         let _ = telemetry::init_command(&TelemetryOptions { log, ..TelemetryOptions::default() });
     }
-    runtime.block_on(run(cli.command, &mut cx))
+    runtime.block_on(run(cli.command, linked, &mut cx))
 }
 
-async fn run(command: Command, cx: &mut Context<'_>) -> Result<u8, CommandError> {
+async fn run(command: Command, linked: LinkedAgent, cx: &mut Context<'_>) -> Result<u8, CommandError> {
     match command {
         Command::Bootstrap(args) => bootstrap::run(&args, cx).await,
         Command::Pull(args) => pull::run(&args, cx).await,
@@ -169,7 +170,7 @@ async fn run(command: Command, cx: &mut Context<'_>) -> Result<u8, CommandError>
         Command::Redo(args) => redo::run(&args, cx).await,
         Command::Revert(args) => revert::run(&args, cx).await,
         Command::Rollback(args) => rollback::run(&args, cx).await,
-        Command::Adopt(args) => adopt::run(&args, cx).await,
+        Command::Adopt(args) => adopt::run(&args, linked, cx).await,
         Command::Resolve(args) => resolve::run(&args, cx).await,
         Command::Delete(args) => delete::run(&args, cx).await,
         Command::Clone(args) => clone::run(&args, cx).await,
@@ -200,7 +201,7 @@ async fn run(command: Command, cx: &mut Context<'_>) -> Result<u8, CommandError>
         Command::Retrieve(args) => delegation::retrieve::run(&args, cx).await,
         Command::RetrieveNode(args) => delegation::retrieve_node::run(&args, cx).await,
         Command::Flush(args) => delegation::flush::run(&args, cx).await,
-        Command::Console(args) => console::run(&args, cx).await,
+        Command::Console(args) => console::run(&args, linked, cx).await,
         Command::User(args) => user::run(&args, cx).await,
         Command::Group(args) => group::run(&args, cx).await,
         Command::Token(args) => token::run(&args, cx).await,
@@ -210,7 +211,7 @@ async fn run(command: Command, cx: &mut Context<'_>) -> Result<u8, CommandError>
         Command::Logout(args) => logout::run(&args, cx).await,
         Command::Provider(args) => provider::run(&args, cx).await,
         Command::Audit(args) => audit::run(&args, cx).await,
-        Command::Agent(args) => agent::run(&args, cx).await,
+        Command::Agent(args) => agent::run(&args, linked, cx).await,
         Command::Completions(args) => completions::run(&args, cx),
         Command::Man(args) => man::run(&args, cx),
     }

@@ -86,7 +86,7 @@ impl Session {
             Box::new(ScriptedTerminal { answers, prompts: asked.clone() }) as Box<dyn eccfg::prompt::Terminal>
         });
         let mut ui = Ui::with_streams(Box::new(out.clone()), Box::new(err.clone()), terminal);
-        let status = eccfg::run(args.iter().map(OsString::from), self.environment.clone(), &mut ui);
+        let status = eccfg::run(args.iter().map(OsString::from), self.environment.clone(), ec_agent::LINKED, &mut ui);
         drop(ui);
         let asked = asked.borrow().clone();
         let outcome = Outcome { out: out.text(), err: err.text(), status, asked };

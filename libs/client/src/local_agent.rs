@@ -11,7 +11,6 @@ use std::time::Duration;
 use ec_daemon::control::{self, ControlError};
 use ec_wire::report::HeldService;
 use ec_wire::{NodeReport, ServiceState, Target};
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 /// The agent answers from memory, so one that takes longer is stuck.
@@ -89,9 +88,8 @@ pub async fn waiting() -> Vec<String> {
 }
 
 /// What the agent has installed below these directories; `None` if no agent says so.
-pub async fn known<T: DeserializeOwned>(directories: &[&str]) -> Option<T> {
-    let answer = control::call(PROGRAM, "known", serde_json::json!({ "paths": directories })).await.ok()?;
-    serde_json::from_value(answer).ok()
+pub async fn known(directories: &[&str]) -> Option<serde_json::Value> {
+    control::call(PROGRAM, "known", serde_json::json!({ "paths": directories })).await.ok()
 }
 
 /// Those of these files, each given with its SHA-256, that contain no value of a secret; `None` if no agent says so.

@@ -5,7 +5,7 @@
 //! and set-up commands. The [`promises`] are checked after every event. To see that this notices, each is also broken on purpose, in
 //! what the core is told.
 //!
-//! The simulation of the crate `eccfg-agent` has the real effects and the real servers. It checks the promises about those.
+//! The simulation of the crate `ec-agent` has the real effects and the real servers. It checks the promises about those.
 //!
 //! `ECCLUSTER_SEED=N` plays one seed.
 #![allow(clippy::unwrap_used)]

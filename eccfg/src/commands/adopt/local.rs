@@ -1,42 +1,46 @@
 //! Adopts the files of this machine through its working copy. That also works before a service is declared.
 
 use std::collections::BTreeSet;
+use std::error::Error;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use config_documents::schema::agent::{Agent, Install, Service};
 use config_documents::schema::values::FileMode;
 use config_documents::{Checkout, ConfError, DocumentKind, Files, load_local};
+use ec_client::adoption::{AdoptedFile, DeletedFile, Directory, Found, Search};
+use ec_client::linked_agent::LinkedAgent;
+use ec_client::node_config::managed_services;
 use ec_wire::error::Chain;
-use ec_wire::spec::{Declarations, DeclaredService, NodeSpec};
 use repos::RepoPath;
 use repos::worktree::WorkingCopy;
 
 use super::receivers::{self, Receivers};
 use super::{Args, Proposal, has_committed_nothing, nothing_adopted, preview};
-use crate::agent::install::{
-    AdoptedFile, DeletedFile, Found, InstallEntry, OwnKeys, Selection, find_all, wanted_files,
-};
 use crate::commands::commit;
 use crate::connect::Access;
-use crate::context::{Context, blocking};
+use crate::context::{Context, DEFAULT_SUBCLUSTER, blocking};
 use crate::error::CommandError;
 use crate::local_agent;
 use crate::settings::SettingsError;
 use crate::trees::CommittedFiles;
 use crate::working_copy::CopyMetadata;
-use config_plan::declare_directory;
 use config_plan::preview::Content;
 
 /// A dry run also works without a server.
 const SERVER_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub(super) async fn run(args: &Args, wc: WorkingCopy, node: String, cx: &mut Context<'_>) -> Result<u8, CommandError> {
+pub(super) async fn run(
+    args: &Args,
+    wc: WorkingCopy,
+    node: String,
+    agent: LinkedAgent,
+    cx: &mut Context<'_>,
+) -> Result<u8, CommandError> {
     let subcluster = Some(CopyMetadata::load(&wc)?.subcluster).filter(|name| !name.is_empty());
     let file = cx.environment.machine_config().join(DocumentKind::Agent.file_name());
     let mut services = load_local::<Agent>(&file).map_err(SettingsError::File)?.unwrap_or_default().services;
-    let mut managed =
-        crate::agent::managed_services(cx.environment.machine_config(), &CommittedFiles::open(&wc)?, &node);
+    let mut managed = managed_services(cx.environment.machine_config(), &CommittedFiles::open(&wc)?, &node);
     managed.retain(|service| services.iter().all(|own| own.name != service.name));
     services.extend(managed);
     let from = args.from.as_ref().map(|dir| cx.environment.absolute(dir));
@@ -45,17 +49,21 @@ pub(super) async fn run(args: &Args, wc: WorkingCopy, node: String, cx: &mut Con
     let named = args.files.iter().map(|file| named(&cx.environment.absolute(file), &directories));
     let named = named.collect::<Result<_, _>>()?;
     let layer = if args.own_layer { &node } else { args.layer.as_deref().unwrap_or("default") }.to_owned();
-    let selection = Selection {
-        known: local_agent::known(&directories).await,
+    let known = local_agent::known(&directories).await;
+    let others = services.iter().flat_map(all_entries).filter(|other| !entries.contains(other)).collect();
+    let search = Search {
+        node: node.clone(),
+        subcluster: subcluster.unwrap_or_else(|| DEFAULT_SUBCLUSTER.to_owned()),
+        directories: entries,
+        others,
+        known,
         named,
         layer,
         is_for_node: args.own_layer,
-        ..Selection::default()
     };
-    let (copy, of_node) = (wc.clone(), node.clone());
+    let copy = wc.clone();
     let mut found = blocking(move || {
-        let all: Vec<InstallEntry> = services.iter().flat_map(all_entries).collect();
-        let found = search(&copy, &of_node, subcluster.as_deref(), &entries, &all, &selection)?;
+        let found = (agent.search)(&CommittedFiles::open(&copy)?, &search).map_err(failed)?;
         without_copy_edits(&copy, found)
     })
     .await?;
@@ -76,7 +84,7 @@ pub(super) async fn run(args: &Args, wc: WorkingCopy, node: String, cx: &mut Con
     if args.dry_run {
         return preview(&proposals, &receivers, cx);
     }
-    commit_found(found, args, &node, &wc, cx).await
+    commit_found(found, args, &node, &wc, agent, cx).await
 }
 
 async fn find_receivers(
@@ -111,12 +119,13 @@ async fn commit_found(
     args: &Args,
     node: &str,
     wc: &WorkingCopy,
+    agent: LinkedAgent,
     cx: &mut Context<'_>,
 ) -> Result<u8, CommandError> {
     let deleted = found.deleted.iter().map(|file| file.path.clone());
     let on_machine: Vec<String> = found.files.iter().map(|file| file.path.clone()).chain(deleted).collect();
     let copy = wc.clone();
-    let (paths, earlier) = blocking(move || write(&copy, &found)).await?;
+    let (paths, earlier) = blocking(move || write(&copy, &found, agent)).await?;
     // Before the commit, whose entry may reach the agent at once.
     local_agent::mark_adopted(&on_machine, true).await;
     let mut commit_args = commit::Args::of_files(paths, args.message_for(node), args.wait);
@@ -126,7 +135,7 @@ async fn commit_found(
         Err(error) if has_committed_nothing(&error) => {
             local_agent::mark_adopted(&on_machine, false).await;
             let copy = wc.clone();
-            blocking(move || write(&copy, &earlier)).await?;
+            blocking(move || write(&copy, &earlier, agent)).await?;
             let CommandError::Conflict { paths, .. } = error else { return Err(error) };
             let hint = format!(
                 "to merge both versions, run `eccfg adopt {} --node {node}` in a working copy of your own\n\
@@ -144,9 +153,9 @@ async fn commit_found(
 }
 
 /// The directories to read.
-fn entries(args: &Args, services: &[Service], from: Option<&Path>) -> Result<Vec<InstallEntry>, CommandError> {
+fn entries(args: &Args, services: &[Service], from: Option<&Path>) -> Result<Vec<Directory>, CommandError> {
     let service = services.iter().find(|service| service.name == args.service);
-    let configured: Vec<InstallEntry> = service.map(all_entries).unwrap_or_default();
+    let configured: Vec<Directory> = service.map(all_entries).unwrap_or_default();
     let Some(from) = from else {
         if configured.is_empty() {
             let message = format!("this node has no service {} that installs files", args.service);
@@ -173,51 +182,12 @@ fn entries(args: &Args, services: &[Service], from: Option<&Path>) -> Result<Vec
         whole: false,
         local: Vec::new(),
     };
-    Ok(vec![InstallEntry { service: args.service.clone(), install, own: OwnKeys::default() }])
+    Ok(vec![Directory { service: args.service.clone(), install }])
 }
 
-fn all_entries(service: &Service) -> Vec<InstallEntry> {
-    let entry = |install: &Install| InstallEntry {
-        service: service.name.clone(),
-        install: install.clone(),
-        own: OwnKeys::default(),
-    };
+fn all_entries(service: &Service) -> Vec<Directory> {
+    let entry = |install: &Install| Directory { service: service.name.clone(), install: install.clone() };
     service.install.iter().map(entry).collect()
-}
-
-fn search(
-    wc: &WorkingCopy,
-    node: &str,
-    subcluster: Option<&str>,
-    entries: &[InstallEntry],
-    all: &[InstallEntry],
-    selection: &Selection,
-) -> Result<Found, CommandError> {
-    // Others may install into the same directories.
-    let others = all.iter().filter(|other| !entries.contains(other)).cloned();
-    let every: Vec<InstallEntry> = entries.iter().cloned().chain(others).collect();
-    let declare = |entry: &InstallEntry| DeclaredService {
-        name: entry.service.clone(),
-        directories: vec![declare_directory(&entry.install, false)],
-        ..DeclaredService::default()
-    };
-    // `--from` may name a directory that no service of the node has.
-    let declarations = Declarations { services: every.iter().map(declare).collect(), systems: None };
-    let spec = NodeSpec::new(node, subcluster.unwrap_or("default"), declarations);
-    let files = CommittedFiles::open(wc)?;
-    let selection = &Selection { left: crate::agent::install::left_files(&files, &spec), ..selection.clone() };
-    let wanted =
-        wanted_files(&files, &spec, &every).map_err(|error| CommandError::failed(Chain(&error).to_string()))?;
-    let found =
-        find_all(entries, &wanted, selection).map_err(|error| CommandError::failed(Chain(&error).to_string()))?;
-    let is_known = |path: &&String| {
-        Path::new(path).symlink_metadata().is_ok()
-            || wanted.keys().any(|file| Path::new(file.as_str()).starts_with(path))
-    };
-    if let Some(path) = selection.named.iter().find(|path| !is_known(path)) {
-        return Err(CommandError::failed(format!("there is no file {path}")));
-    }
-    found.ok_or_else(|| CommandError::failed(format!("there is no directory {}", entries[0].install.to)))
 }
 
 fn content(files: &dyn Files, path: &str) -> Result<Option<Content>, CommandError> {
@@ -243,7 +213,7 @@ fn without_copy_edits(wc: &WorkingCopy, mut found: Found) -> Result<Found, Comma
 }
 
 /// Writes and deletes the files in the working copy. Returns their paths there, and what would undo that.
-fn write(wc: &WorkingCopy, found: &Found) -> Result<(BTreeSet<RepoPath>, Found), CommandError> {
+fn write(wc: &WorkingCopy, found: &Found, agent: LinkedAgent) -> Result<(BTreeSet<RepoPath>, Found), CommandError> {
     let (checkout, mut paths, mut earlier) = (Checkout::new(wc.root()), BTreeSet::new(), Found::default());
     let files = found.files.iter().map(|file| (&file.path, &file.layer));
     for (path, layer) in files.chain(found.deleted.iter().map(|file| (&file.path, &file.layer))) {
@@ -255,9 +225,10 @@ fn write(wc: &WorkingCopy, found: &Found) -> Result<(BTreeSet<RepoPath>, Found),
             None => earlier.deleted.push(DeletedFile { path, layer }),
         }
     }
-    let failed = |error| CommandError::failed(Chain(&error).to_string());
-    // First: a directory may take the place of a file.
-    found.deleted.iter().try_for_each(|file| file.delete(wc.root())).map_err(failed)?;
-    found.files.iter().try_for_each(|file| file.write(wc.root())).map_err(failed)?;
+    (agent.write)(wc.root(), found).map_err(failed)?;
     Ok((paths, earlier))
+}
+
+fn failed(error: Box<dyn Error>) -> CommandError {
+    CommandError::failed(Chain(&*error).to_string())
 }

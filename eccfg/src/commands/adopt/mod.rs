@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use config_plan::hand_edits;
+use ec_client::linked_agent::LinkedAgent;
 use ec_wire::text::printable;
 use serde_json::json;
 
@@ -76,7 +77,7 @@ struct Proposal {
     delete: bool,
 }
 
-pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
+pub async fn run(args: &Args, agent: LinkedAgent, cx: &mut Context<'_>) -> Result<u8, CommandError> {
     if let Some(node) = &args.node {
         return remote::run(args, node, cx).await;
     }
@@ -86,7 +87,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     if args.from.is_none() && local_agent::waiting().await.contains(&args.service) {
         return remote::run(args, &node, cx).await;
     }
-    local::run(args, wc, node, cx).await
+    local::run(args, wc, node, agent, cx).await
 }
 
 impl Args {

@@ -7,6 +7,7 @@ use std::io::IsTerminal as _;
 use std::path::Path;
 use std::time::Duration;
 
+use ec_client::linked_agent::LinkedAgent;
 use ec_daemon::client::Credentials;
 use ec_daemon::command_line::history_file;
 use ec_daemon::delegation;
@@ -57,11 +58,11 @@ enum Next {
     Quit,
 }
 
-pub async fn run(_: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
+pub async fn run(_: &Args, agent: LinkedAgent, cx: &mut Context<'_>) -> Result<u8, CommandError> {
     let client = log_in(cx).await?;
     // Also proves that the login is right.
     let nodes = client.nodes().await?.into_iter().map(|node| node.name).collect();
-    if std::io::stdin().is_terminal() { interact(nodes, cx).await } else { execute_input(cx).await }
+    if std::io::stdin().is_terminal() { interact(nodes, agent, cx).await } else { execute_input(agent, cx).await }
 }
 
 /// Connects, and keeps a login that was typed for the commands that follow.
@@ -76,7 +77,7 @@ async fn log_in(cx: &mut Context<'_>) -> Result<ConfigClient, CommandError> {
     Ok(client)
 }
 
-async fn execute_input(cx: &mut Context<'_>) -> Result<u8, CommandError> {
+async fn execute_input(agent: LinkedAgent, cx: &mut Context<'_>) -> Result<u8, CommandError> {
     let (mut status, mut line) = (0, String::new());
     loop {
         line.clear();
@@ -85,7 +86,7 @@ async fn execute_input(cx: &mut Context<'_>) -> Result<u8, CommandError> {
         if read.map_err(|error| CommandError::io("read", Path::new("standard input"), error))? == 0 {
             return Ok(status);
         }
-        match execute(line.trim_start_matches('\u{feff}'), cx).await {
+        match execute(line.trim_start_matches('\u{feff}'), agent, cx).await {
             Next::Continue(0) => {}
             Next::Continue(_) => status = error::FAILED,
             Next::Quit => return Ok(status),
@@ -93,7 +94,7 @@ async fn execute_input(cx: &mut Context<'_>) -> Result<u8, CommandError> {
     }
 }
 
-async fn interact(nodes: Vec<String>, cx: &mut Context<'_>) -> Result<u8, CommandError> {
+async fn interact(nodes: Vec<String>, agent: LinkedAgent, cx: &mut Context<'_>) -> Result<u8, CommandError> {
     let failed = |error: ReadlineError| CommandError::caused_by("the terminal cannot be used", error);
     let config = rustyline::Config::builder().max_history_size(2_000).map_err(failed)?;
     let config = config.completion_type(rustyline::CompletionType::List).build();
@@ -110,7 +111,7 @@ async fn interact(nodes: Vec<String>, cx: &mut Context<'_>) -> Result<u8, Comman
                 if !line.contains("-password") && !line.contains("-token") {
                     let _ = editor.add_history_entry(line.trim());
                 }
-                if execute(&line, cx).await == Next::Quit {
+                if execute(&line, agent, cx).await == Next::Quit {
                     break;
                 }
             }
@@ -127,9 +128,9 @@ async fn interact(nodes: Vec<String>, cx: &mut Context<'_>) -> Result<u8, Comman
 }
 
 /// Executes a line and prints its error.
-async fn execute(line: &str, cx: &mut Context<'_>) -> Next {
+async fn execute(line: &str, agent: LinkedAgent, cx: &mut Context<'_>) -> Next {
     let (json, quiet) = (cx.ui.json(), cx.ui.quiet());
-    let next = match execute_line(line, cx).await {
+    let next = match execute_line(line, agent, cx).await {
         Ok(next) => next,
         Err(error) => Next::Continue(error::report(&error, cx.ui)),
     };
@@ -139,7 +140,7 @@ async fn execute(line: &str, cx: &mut Context<'_>) -> Next {
     next
 }
 
-async fn execute_line(line: &str, cx: &mut Context<'_>) -> Result<Next, CommandError> {
+async fn execute_line(line: &str, agent: LinkedAgent, cx: &mut Context<'_>) -> Result<Next, CommandError> {
     let line = line.trim();
     let line = ALIASES.iter().find(|(alias, _)| *alias == line).map_or(line, |(_, meant)| meant);
     match line {
@@ -173,7 +174,7 @@ async fn execute_line(line: &str, cx: &mut Context<'_>) -> Result<Next, CommandE
         tokio::time::sleep(INTERRUPT_TIMEOUT).await;
     };
     // Boxed, because this command runs others.
-    let running = Box::pin(super::run(command, cx));
+    let running = Box::pin(super::run(command, agent, cx));
     tokio::select! {
         status = running => status.map(Next::Continue),
         () = interrupted => Err(CommandError::failed("interrupted")),

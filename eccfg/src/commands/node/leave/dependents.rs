@@ -11,6 +11,7 @@ use config_documents::schema::logd::{Input, Logd};
 use config_documents::{Checkout, DocumentKind, Files, MemoryFiles, NodeConf, Overlay};
 use config_plan::daemons::Tasks;
 use config_plan::{CLUSTER_FILE, Change, NodeSpec, Planner, Usage};
+use ec_client::node_config::NodeConfig;
 use ec_daemon::control::{self, DEFAULT_RUN_DIR};
 use ec_wire::error::Chain;
 use memchr::memmem;
@@ -18,7 +19,7 @@ use serde::Serialize;
 
 use super::remains::Departure;
 use super::standing::Standing;
-use crate::{agent, node_specs};
+use crate::node_specs;
 
 /// A reboot empties these.
 const VOLATILE: [&str; 2] = ["/run/", "/dev/shm/"];
@@ -70,7 +71,8 @@ pub(super) async fn find(departure: &Departure, standing: Option<&Standing>) -> 
 }
 
 fn of_services(files: &Checkout, departure: &Departure) -> Found {
-    let spec = NodeSpec::new(&departure.node, &departure.subcluster, agent::left::declarations(&departure.config)?);
+    let declarations = NodeConfig::load(&departure.config)?.declarations();
+    let spec = NodeSpec::new(&departure.node, &departure.subcluster, declarations);
     let working_copy = departure.working_copy().display().to_string();
     let mut found = Vec::new();
     for plan in Planner::new(files)?.plan(&spec).services {

@@ -17,6 +17,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use ec_client::agent_files;
 use ec_wire::text::printable;
 use ec_wire::units::HumanDuration;
 use ec_wire::{ClientError, NodeRole, ReportState};
@@ -33,7 +34,7 @@ use crate::context::Context;
 use crate::error::{self, CommandError};
 use crate::options::CommonOptions;
 use crate::prompt::yes_or_no;
-use crate::{Environment, Ui, agent, local_agent};
+use crate::{Environment, Ui, local_agent};
 
 /// Stop managing this machine, and leave its services as they are
 ///
@@ -233,7 +234,7 @@ impl Leave<'_> {
         let rested = within(self.timeout(), || is_at_rest(&self.departure.node)).await;
         self.unless_forced("its agent is busy", rested)?;
         self.stop(Program::Agent).await?;
-        if self.departure.agent_data().is_some_and(|data| agent::install::is_interrupted(&data)) {
+        if self.departure.agent_data().is_some_and(|data| agent_files::is_interrupted(&data)) {
             let remedy = Setback::Failed("start the agent, which completes it".to_owned());
             self.unless_forced("an update was interrupted", Err(remedy))?;
         }
