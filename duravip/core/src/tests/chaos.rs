@@ -515,7 +515,7 @@ pub(super) fn run_seeds(from: u64, to: u64, run: fn(u64, bool) -> (World, Result
 
 #[test]
 fn first_seeds_keep_invariants() {
-    run_seeds(0, 36, run);
+    run_seeds(0, 12, run);
 }
 
 #[test]

@@ -128,6 +128,7 @@ fn due_heartbeat_waits_for_no_plan() {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn leader_of_a_partition_hands_thousands_over() {
     let mut cluster = settled(4, NoQuorum::Serve);
     cluster.members[2] = None;

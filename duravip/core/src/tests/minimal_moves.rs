@@ -126,6 +126,12 @@ fn run_seeds(count: u64) -> (Option<String>, usize) {
 }
 
 #[test]
+fn first_seeds_move_only_the_failed_members_addresses() {
+    assert_eq!(run_seeds(12).0, None);
+}
+
+#[test]
+#[ignore = "system tier"]
 fn failures_move_only_the_failed_members_addresses() {
     if let Some(seed) = tiers::setting("DURAVIP_SEED") {
         let (world, result) = failures(seed, true);
@@ -134,7 +140,7 @@ fn failures_move_only_the_failed_members_addresses() {
     }
     let count = seeds(300);
     let (found, all) = run_seeds(count);
-    let replay = "replay it: DURAVIP_SEED=… cargo test -p duravip-core minimal_moves -- --nocapture";
+    let replay = "replay it: DURAVIP_SEED=… cargo test -p duravip-core minimal_moves -- --include-ignored --nocapture";
     assert_eq!(found, None, "{replay}");
     assert!(all as u64 > count, "only {all} failures in {count} worlds mean anything");
 }

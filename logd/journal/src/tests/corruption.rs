@@ -36,6 +36,7 @@ enum Damage {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 1000, ..ProptestConfig::default() })]
     #[test]
+    #[ignore = "system tier"]
     fn intact_records_are_read_and_others_reported(
         lengths in proptest::collection::vec(0usize..200, 5..60),
         segment in any::<proptest::sample::Index>(),

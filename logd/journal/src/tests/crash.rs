@@ -272,7 +272,17 @@ fn records_survive_a_kill_at_every_byte() {
 
 #[test]
 fn records_survive_power_losses_at_every_call() {
-    for seed in SEED..SEED + 12 {
+    lose_power_at_every_call(SEED..SEED + 1);
+}
+
+#[test]
+#[ignore = "system tier"]
+fn records_of_further_seeds_survive_power_losses() {
+    lose_power_at_every_call(SEED + 1..SEED + 12);
+}
+
+fn lose_power_at_every_call(seeds: std::ops::Range<u64>) {
+    for seed in seeds {
         for (number, call) in complete_run(seed).into_iter().enumerate() {
             let mut random = SeededRng(seed ^ number as u64);
             for loss in 0..12 {
