@@ -52,7 +52,7 @@ const RULES: &[(Part, &[&str])] = &[
     (Part::Access, &["logins::", "secrets::"]),
     (Part::Duravip, &["duravip ", "duravip::"]),
     (Part::Logd, &["logd"]),
-    (Part::Cidr, &["cidr"]),
+    (Part::Cidr, &["cidr", "libs/blocks "]),
 ];
 
 impl Part {
