@@ -55,7 +55,8 @@ pub(crate) struct Outbox {
     pub(crate) states: States,
     /// The node follows no target, because the servers went back in time.
     pub(crate) is_held: bool,
-    /// Present while the node waits for an upgrade of its servers. That is a symptom, and changes no report.
+    /// Present while the node waits for an upgrade of its servers. That is a symptom. A change has the report sent
+    /// again, because older servers may have refused it.
     pub(crate) older_servers: Option<OlderServers>,
 }
 
@@ -155,7 +156,7 @@ impl Reporter {
     pub(crate) fn set_older_servers(&self, mut older: Option<OlderServers>) -> Option<OlderServers> {
         self.outbox.send_if_modified(|outbox| {
             std::mem::swap(&mut outbox.older_servers, &mut older);
-            false
+            outbox.older_servers != older
         });
         older
     }

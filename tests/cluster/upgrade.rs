@@ -161,6 +161,34 @@ fn failed_backup_leaves_the_old_version() {
 
 #[test]
 #[ignore = "release tier"]
+fn way_back_is_saved_by_an_able_voter_only() {
+    let mut lab = Lab::cluster_of(3, Build::Previous);
+    for name in SERVERS {
+        lab.terminate(name);
+        lab.machine_mut(name).build = Build::This;
+    }
+    for name in ["n1", "n2"] {
+        std::fs::write(lab.machine(name).data().join("before-upgrade"), "").unwrap();
+        lab.start(name);
+    }
+    eventually("a backup has failed", || {
+        ["n1", "n2"]
+            .iter()
+            .any(|name| lab.machine(name).log().contains("the backup before it has failed"))
+            .then_some(())
+    });
+    lab.start("n3");
+    lab.wait_ready("n3");
+    let way_back = lab.machine("n3").data().join("before-upgrade");
+    assert!(way_back.join("backup.age").exists());
+
+    // The backup contains the CA's key.
+    lab.eccfg_ok(&["node", "demote", "n3"]);
+    eventually("the learner has deleted it", || (!way_back.exists()).then_some(()));
+}
+
+#[test]
+#[ignore = "release tier"]
 fn previous_release_enrols_and_joins_no_server() {
     let mut lab = Lab::cluster(1);
     lab.add("n2");

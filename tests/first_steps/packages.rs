@@ -285,6 +285,15 @@ fn upgrade_guide_leads_forth_and_back() {
         format!("eccfg --server https://{address}:2027 --ca {LOST}/ca.pem --password-file {LOST}/admin-password");
     machines.wait("n1", &format!("{eccfg} cluster version | grep 'at version {}'", released::CLUSTER_VERSION));
     machines.run("n1", &format!("{eccfg} log --repo default | grep Daemons"));
+
+    // The old agents and daemons read the files that the new ones have left, and follow the restored server.
+    let commit = format!("echo Back > text; {eccfg} put text default/motd/text --repo default -m Back --wait");
+    machines.wait("n1", &format!("test $({eccfg} node list | grep -c 'agent healthy') = 3"));
+    machines.run("n1", &commit);
+    for name in SERVERS {
+        machines.run(name, "systemctl is-active logd duravip cidr; grep Back /etc/motd.d/text");
+    }
+    eventually("the address answers", || answers(&machines).then_some(()));
 }
 
 /// Returns the number of the server that has saved the backup before the upgrade.

@@ -44,7 +44,7 @@ use tokio_util::sync::CancellationToken;
 pub use self::certify::Certifier;
 pub use self::connectivity::Quorum;
 pub use self::continuity::Continuity;
-pub use self::data_dir::{BOOTSTRAP_MARKER, CONFIG_FILE};
+pub use self::data_dir::{BOOTSTRAP_MARKER, CONFIG_FILE, WAY_BACK_DIR, remove_way_back};
 pub use self::disk::{has_free_space, reports_full_disk};
 use self::forward::{RETRY_INTERVAL, WriteNode as _};
 pub use self::health::{Disagreement, SelfCheck};

@@ -61,7 +61,7 @@ pub enum Error {
     /// The cluster's state does not allow a valid request (409): the last voter cannot be removed.
     #[error("{0}")]
     NotPossible(String),
-    /// The client lacks a permission (403). Servers of the first release never see it: they know no limits.
+    /// The client lacks a permission (403).
     #[error("{0}")]
     Forbidden(String),
     /// The idempotency key was used for another request (422).

@@ -28,8 +28,7 @@ pub(super) struct Join {
     #[arg(long, value_name = "URL", required = true)]
     server: Vec<ServerUrl>,
     /// The one-time token of `eccfg node token` (or --token-file)
-    // The aliases are abbreviations of the first release, which had no --token-file.
-    #[arg(long, aliases = ["t", "to", "tok", "toke"], value_name = "TOKEN", required_unless_present = "token_file")]
+    #[arg(long, value_name = "TOKEN", required_unless_present = "token_file")]
     token: Option<JoinToken>,
     /// A file whose first line is the token
     #[arg(long, value_name = "FILE", conflicts_with = "token")]

@@ -17,8 +17,7 @@ pub(super) struct NewServer {
     #[arg(long, value_name = "DIR")]
     pub(super) data: PathBuf,
     /// This node's name: one lower-case word
-    // The alias is an abbreviation of releases in which `restore` had no --new-ca.
-    #[arg(long, alias = "n", value_name = "NAME")]
+    #[arg(long, value_name = "NAME")]
     pub(super) node: String,
     /// The address to listen on; may be repeated, such as for 0.0.0.0:2027 and [::]:2027
     #[arg(long, value_name = "ADDR:PORT", required = true)]

@@ -5,7 +5,7 @@ use std::time::Duration;
 use ec_wire::error::Chain;
 use ec_wire::sync::blocking;
 use ecconfigd_api::backup::way_back;
-use ecconfigd_replica::core::{Core, Readiness};
+use ecconfigd_replica::core::{Core, remove_way_back};
 use ecconfigd_replica::lifecycle::Due;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
@@ -28,32 +28,60 @@ pub(super) async fn run(core: Core, stop: CancellationToken) {
 
 /// Runs a task that has nothing to do, or would misjudge the cluster, while the cluster has a lower version.
 pub(super) async fn afterwards(core: Core, stop: CancellationToken, task: impl Future<Output = ()>) {
-    if stop.run_until_cancelled(core.upgrade().wait()).await.is_some() {
-        task.await;
+    while !core.upgrade().is_done() {
+        if stop.run_until_cancelled(sleep(CHECK_INTERVAL)).await.is_none() {
+            return;
+        }
     }
+    task.await;
+}
+
+/// How far this server has come with the way back.
+#[derive(Clone, Copy)]
+enum Progress {
+    Unsaved,
+    Saved(Due),
+    /// The raise may be committed although its answer was lost, so the backup has to stay.
+    Proposed(Due),
 }
 
 async fn upgrade(core: &Core, stop: &CancellationToken) {
-    let mut saved = None;
+    let mut progress = Progress::Unsaved;
     while !core.upgrade().is_done() {
-        match core.upgrade().check().await {
-            None => sleep(CHECK_INTERVAL).await,
-            // The servers are asked again after the backup, because an old one may have returned meanwhile.
-            Some(due) if saved != Some(due) => match save_way_back(core, due, stop).await {
-                Ok(()) => saved = Some(due),
-                Err(why) => {
-                    let why = format!("the upgrade waits, because the backup before it has failed: {why}");
-                    core.upgrade().set_obstacle(Some(why));
-                    sleep(RETRY_INTERVAL).await;
-                }
-            },
-            Some(due) => {
+        // The servers are asked again after the backup, because an old one may have returned meanwhile.
+        progress = match (core.upgrade().check().await, progress) {
+            (Some(due), Progress::Saved(saved) | Progress::Proposed(saved)) if saved == due => {
                 if let Err(error) = core.upgrade().raise(due).await {
                     tracing::warn!("the cluster version was not raised: {}", Chain(&error));
                     sleep(CHECK_INTERVAL).await;
                 }
+                Progress::Proposed(due)
             }
-        }
+            (Some(due), _) => match save_way_back(core, due, stop).await {
+                Ok(()) => Progress::Saved(due),
+                Err(why) => {
+                    core.upgrade().give_up(&why).await;
+                    sleep(RETRY_INTERVAL).await;
+                    Progress::Unsaved
+                }
+            },
+            // An old server may go on for long, and would not delete the backup when it destroys a secret.
+            (None, Progress::Saved(_)) => {
+                discard_way_back(core).await;
+                Progress::Unsaved
+            }
+            (None, unchanged) => {
+                sleep(CHECK_INTERVAL).await;
+                unchanged
+            }
+        };
+    }
+}
+
+async fn discard_way_back(core: &Core) {
+    let data = core.data_dir().to_owned();
+    if let Err(error) = blocking(move || remove_way_back(&data)).await.map_err(std::io::Error::other).flatten() {
+        tracing::error!("the unused backup from before the upgrade cannot be deleted: {error}");
     }
 }
 
@@ -71,7 +99,8 @@ async fn expire_way_back(core: &Core) {
     let mut failure = String::new();
     while way_back::directory(core).exists() {
         // A state that is being replayed or repaired may lack the record.
-        if core.readiness() == Readiness::Ready
+        if core.upgrade().is_done()
+            && core.out_of_service().is_none()
             && let Err(error) = remove_if_expired(core).await
             && error.to_string() != failure
         {
@@ -88,7 +117,7 @@ async fn remove_if_expired(core: &Core) -> std::io::Result<()> {
         let directory = way_back::directory(&core);
         let record = core.upgrade().way_back().map_err(std::io::Error::other)?;
         if !way_back::is_kept(&directory, record, core.clock_ms())? {
-            way_back::remove(&directory)?;
+            remove_way_back(core.data_dir())?;
             tracing::info!("deleted the backup from before the upgrade");
         }
         Ok(())

@@ -11,7 +11,7 @@ use crate::spec::NodeSpec;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct NodeSpecs {
-    /// The cluster version.
+    /// The cluster version, which `eccfg` of the previous release requires.
     pub cluster_version: u32,
     /// The enrolled nodes.
     pub nodes: Vec<NodeSpec>,

@@ -229,7 +229,7 @@ impl Remote {
         let remainder = remainder.unwrap_or_default();
         if remainder.more_since.as_ref() == Some(&since) {
             let failure = Failure::new(format!("{} cannot continue behind the lines of {since}", self.manager));
-            return Err(failure.hint("it runs an older release: upgrade it, or search there"));
+            return Err(failure.hint("search on that node"));
         }
         let is_first = missing.noted_logs.insert(stream.log.to_owned());
         if let Some(since) = remainder.complete_since.filter(|_| is_first) {

@@ -7,26 +7,25 @@
 //! before-upgrade/term         the Raft term in which it was saved, in decimal; written last
 //! ```
 //!
-//! The key lies beside the backup, because the data directory has the same secrets anyway.
+//! The key lies beside the backup, because a voter's data directory has the same secrets anyway. A server that loses its
+//! vote deletes the directory together with the CA's key.
 //!
 //! Invariant: a server keeps the directory only if the version rose in that term, and only while the replicated state
 //! has a [`WayBackRecord`]. So one server has it, it lacks no commit, and it outlives no secret and no CA.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
 use ec_daemon::backup::{BadKey, Encryption, new_key};
 use ec_daemon::os::files;
-use ecconfigd_replica::core::Core;
+use ecconfigd_replica::core::{Core, WAY_BACK_DIR, remove_way_back};
 use ecconfigd_replica::entry::WayBackRecord;
 use tokio_util::sync::CancellationToken;
 
 use super::careful::Careful;
 use super::write::{WriteError, write};
 
-const DIRECTORY: &str = "before-upgrade";
 const BACKUP_FILE: &str = "backup.age";
 const KEY_FILE: &str = "key";
 const TERM_FILE: &str = "term";
@@ -47,7 +46,7 @@ pub enum SaveError {
 }
 
 pub fn directory(core: &Core) -> PathBuf {
-    core.data_dir().join(DIRECTORY)
+    core.data_dir().join(WAY_BACK_DIR)
 }
 
 /// Saves what this server has applied, in place of an earlier way back. Blocks.
@@ -59,7 +58,7 @@ pub fn save(
 ) -> Result<(), SaveError> {
     let directory = directory(core);
     let io = |source| SaveError::Directory { path: directory.clone(), source };
-    remove(&directory).map_err(io)?;
+    remove_way_back(core.data_dir()).map_err(io)?;
     files::create_dirs(&directory, 0o700)?;
 
     let (key, public) = new_key();
@@ -89,14 +88,6 @@ pub fn is_kept(directory: &Path, record: Option<WayBackRecord>, clock_ms: u64) -
     }
 }
 
-/// Idempotent. Blocks.
-pub fn remove(directory: &Path) -> io::Result<()> {
-    match fs::remove_dir_all(directory) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        result => result,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
@@ -109,7 +100,7 @@ mod tests {
         let is_kept = |record, clock_ms| is_kept(dir.path(), record, clock_ms).unwrap();
         assert!(!is_kept(Some(record), 1000), "it is unfinished");
 
-        fs::write(dir.path().join(TERM_FILE), "4").unwrap();
+        std::fs::write(dir.path().join(TERM_FILE), "4").unwrap();
         assert!(is_kept(Some(record), 2_592_000_999));
         assert!(!is_kept(Some(record), 2_592_001_000));
         assert!(!is_kept(Some(WayBackRecord { term: 6, ..record }), 1000), "another leader has raised the version");

@@ -131,10 +131,12 @@ const AVAILABLE_OUT_OF_SERVICE: [&str; 5] =
     ["/api/v1/cluster", "/api/v1/cluster/members", "/api/v1/nodes", "/api/v1/doctor", "/api/v1/findings"];
 
 /// A node that has taken itself out of service returns none of its replicated data, which may be wrong. One that waits
-/// for an upgrade returns nothing at all, because its endpoints know only the newest formats.
+/// for an upgrade returns only its CAs, because its endpoints know only the newest formats.
 async fn refuse_out_of_service(State(app): State<Arc<App>>, request: Request, next: Next) -> Response {
     let why = match app.core.out_of_service() {
         Some(why) if !AVAILABLE_OUT_OF_SERVICE.contains(&request.uri().path()) => Some(why),
+        // During a rotation of the CA, a voter may need them before it accepts a leader.
+        _ if request.uri().path() == "/api/v1/ca" => None,
         _ => app.core.upgrade().refusal(),
     };
     match why {

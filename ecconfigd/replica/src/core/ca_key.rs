@@ -128,7 +128,10 @@ async fn delete(holder: &KeyHolder<'_>, client: &Client) -> Result<(), CaKeyErro
             return Err(CaKeyError::OnlyCopy);
         }
     }
-    let removed = on_disk(holder, |data| Ok(key_files(data).iter().try_for_each(|file| files::remove(file))?));
+    let removed = on_disk(holder, |data| {
+        super::remove_way_back(data)?;
+        Ok(key_files(data).iter().try_for_each(|file| files::remove(file))?)
+    });
     removed.await.map_err(CaKeyError::Delete)?;
     tracing::info!("this node is no longer a voter: its copy of the CA's key is deleted");
     Ok(())

@@ -13,6 +13,16 @@ use crate::state::has_state;
 pub const BOOTSTRAP_MARKER: &str = "bootstrap.unfinished";
 /// The server's settings.
 pub const CONFIG_FILE: &str = "ecconfigd.toml";
+/// The backup from before an upgrade, with its key. It contains the CA's key, so only a voter may have it.
+pub const WAY_BACK_DIR: &str = "before-upgrade";
+
+/// Idempotent. Blocks.
+pub fn remove_way_back(data: &Path) -> std::io::Result<()> {
+    match std::fs::remove_dir_all(data.join(WAY_BACK_DIR)) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
+        result => result,
+    }
+}
 const IDENTITY: &str = "node.json";
 
 /// A command that fills a data directory.

@@ -251,7 +251,7 @@ impl Core {
                 Box::<contacts::ContactBook>::default(),
                 Box::<CodeBook>::default(),
                 Box::<delegation::Delegation>::default(),
-                Box::<upgrade::Obstacle>::default(),
+                Box::<upgrade::Obstacles>::default(),
                 Box::<RunningTasks>::default(),
             ],
         });

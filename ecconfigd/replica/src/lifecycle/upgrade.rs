@@ -22,7 +22,7 @@ use crate::entry::{Op, Outcome, RepoName, WayBackRecord};
 use crate::error::{Error, Result};
 use crate::state::View;
 
-const CONVERTING: &str = "the leader saves a backup, and converts the cluster's data to this release";
+const CONVERTING: &str = "the leader saves a backup, and then converts the data; its log says how far it is";
 
 /// The upgrade of the cluster, as this server takes part in it.
 #[derive(Clone, Copy)]
@@ -36,9 +36,14 @@ pub struct Due {
     pub term: u64,
 }
 
-/// What the upgrade waited for at the last check. `None` if it waited only for the leader.
+/// What the upgrade waits for, beside the leader.
 #[derive(Default)]
-pub(crate) struct Obstacle(Mutex<Option<String>>);
+pub(crate) struct Obstacles {
+    /// The servers that were awaited at the last check.
+    servers: Mutex<Option<String>>,
+    /// Why this server could not save the way back when it last led.
+    backup: Mutex<Option<String>>,
+}
 
 /// A member of the Raft group, or one that is joining.
 struct Server {
@@ -73,12 +78,6 @@ impl Upgrade<'_> {
         self.core.view().needs_upgrade().then(|| self.obstacle().unwrap_or_else(|| CONVERTING.into()))
     }
 
-    /// Waits until the cluster has no lower version.
-    pub async fn wait(self) {
-        let mut batches = self.core.applied_batches();
-        while self.core.view().needs_upgrade() && batches.changed().await.is_ok() {}
-    }
-
     /// The readiness of a server in a cluster of a lower version.
     pub(crate) fn readiness(self) -> Option<Readiness> {
         if !self.core.view().needs_upgrade() {
@@ -88,18 +87,17 @@ impl Upgrade<'_> {
     }
 
     fn obstacle(self) -> Option<String> {
-        locked(&self.core.memory::<Obstacle>().0).clone()
+        let obstacles = self.core.memory::<Obstacles>();
+        let servers = locked(&obstacles.servers).clone();
+        servers.or_else(|| locked(&obstacles.backup).clone())
     }
 
-    /// Sets what the upgrade waits for, until the next check.
-    pub fn set_obstacle(self, why: Option<String>) {
-        let mut obstacle = locked(&self.core.memory::<Obstacle>().0);
-        if let Some(why) = &why
-            && obstacle.as_ref() != Some(why)
-        {
-            tracing::warn!("{why}");
-        }
-        *obstacle = why;
+    /// Records why this server cannot save the way back, and lets another voter try it.
+    pub async fn give_up(self, why: &str) {
+        let why = format!("the upgrade waits, because the backup before it has failed: {why}");
+        set_obstacle(&self.core.memory::<Obstacles>().backup, Some(why));
+        leadership::transfer_away(&self.core.inner.proposer, "the backup before the upgrade has failed", |_| true)
+            .await;
     }
 
     /// Asks the other servers for their releases, and hands the lead to an older one. Returns `Some` if this server is
@@ -110,14 +108,15 @@ impl Upgrade<'_> {
         }
         let servers = self.servers().await;
         let awaited = awaited(&servers);
+        let obstacle = &self.core.memory::<Obstacles>().servers;
         if !awaited.is_empty() {
-            let names = awaited.join(", ");
-            self.set_obstacle(Some(format!("this server has a newer release, and waits for the upgrade of {names}")));
+            let why = format!("this server has a newer release, and waits for the upgrade of {}", awaited.join(", "));
+            set_obstacle(obstacle, Some(why));
             let is_older = |id| servers.iter().any(|server| server.raft_id == id && server.release == Release::Older);
             leadership::transfer_away(&self.core.inner.proposer, "an older server can serve requests", is_older).await;
             return None;
         }
-        self.set_obstacle(None);
+        set_obstacle(obstacle, None);
         let term = self.leading_term()?;
         // What earlier leaders have committed belongs into the backup, and may even be the raise.
         self.core.catch_up().await.ok()?;
@@ -168,6 +167,17 @@ impl Upgrade<'_> {
         };
         self.core.view().member_ids().into_iter().map(server).collect()
     }
+}
+
+/// Logs a reason unless it was the last one, too.
+fn set_obstacle(obstacle: &Mutex<Option<String>>, why: Option<String>) {
+    let mut obstacle = locked(obstacle);
+    if let Some(why) = &why
+        && obstacle.as_ref() != Some(why)
+    {
+        tracing::warn!("{why}");
+    }
+    *obstacle = why;
 }
 
 /// The operations that raise a cluster from a version to this release's.

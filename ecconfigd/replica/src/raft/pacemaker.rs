@@ -226,7 +226,7 @@ impl<C: RaftTypes, M: RaftStateMachine<C>> Pacemaker<C, M> {
         let membership = metrics.membership_config.membership();
         for from in membership.voter_ids().filter(|id| *id != metrics.id && self.campaign.asked.insert(*id)) {
             let Some(node) = membership.get_node(&from) else { continue };
-            // Former releases also refuse because they know a later term, which only an election teaches this member.
+            // A member may also refuse because it knows a later term, which only an election teaches this member.
             let agrees = move |response: VoteResponse<C>| {
                 response.vote_granted || (ballot(&response.vote) > ballot(&next) && response.last_log_id <= last)
             };

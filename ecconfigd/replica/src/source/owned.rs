@@ -11,10 +11,11 @@ use crate::entry::{NodeName, RepoName};
 use crate::error::{Error, Result};
 use crate::state::View;
 
-/// Whether the cluster owns the file at a path: that of a secret, or a node's facts or accepted files.
+/// Whether the cluster owns the file at a path: that of a secret, or a node's facts or accepted files. Releases up to
+/// 0.6.0 have committed `.version.toml`, which no source has, so it must not count as a direct commit.
 pub(crate) fn is_owned(repo: &RepoName, path: &str) -> bool {
     match path.split_once('/') {
-        None => false,
+        None => repo.is_global() && path == ".version.toml",
         Some((".secrets", _)) => true,
         Some((layer, name)) => {
             let may_be_node = !repo.is_global() && layer != "default" && layer.parse::<NodeName>().is_ok();
@@ -72,6 +73,8 @@ mod tests {
             ("global", ".secrets/db.ref.toml", true),
             ("default", "web1.example.com/facts.toml", true),
             ("default", "web1/.accepted", true),
+            ("global", ".version.toml", true),
+            ("default", ".version.toml", false),
             ("default", ".rollout.toml", false),
             ("default", "default/facts.toml", false),
             ("default", "web1/app/facts.toml", false),

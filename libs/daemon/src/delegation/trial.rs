@@ -71,7 +71,6 @@ pub fn lines(event: &CommandEvent) -> Vec<String> {
     }
     let Some(error) = &event.error else {
         let accepted = event.ok.as_ref().and_then(|ok| Accepted::deserialize(ok).ok()).unwrap_or_default();
-        // Agents before 0.6 name only the services.
         let actions = event.ok.as_ref().and_then(|ok| Vec::<Action>::deserialize(&ok["actions"]).ok());
         let planned: Vec<String> = actions.iter().flatten().map(Action::planned).collect();
         return vec![match accepted.services.as_slice() {

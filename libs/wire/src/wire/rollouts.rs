@@ -294,7 +294,7 @@ pub struct RolloutNode {
     /// failure is that of a service which this revision does not change.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<NodeFailure>,
-    /// The verdict, which says more than `state`. Absent in the answers of servers before 0.6.
+    /// The verdict, which says more than `state`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outcome: Option<NodeOutcome>,
     /// What the agent has done for the revision, such as `reloaded nginx`. Known until the node's next update.

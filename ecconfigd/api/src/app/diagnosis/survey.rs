@@ -53,7 +53,6 @@ pub(super) async fn check_up<F: Future>(app: &App, deep: bool, mut other: impl F
             if let CheckupEvent::Checkup(checkup) = event {
                 let verdicts = rules::of_checkup(&node, &checkup);
                 let mut survey = locked(&app.findings.survey);
-                // A former release gives its time only here.
                 survey.clock_leads_ms.insert(node.clone(), lead_ms(checkup.wall_ms, asked_ms..=now_ms()));
                 survey.checkups.insert(node, verdicts);
             } else {

@@ -6,7 +6,6 @@ use std::io::Seek as _;
 use ec_wire::epoch;
 
 use super::*;
-use crate::entry::RevisionRecord;
 use crate::state::{FirstServer, OldState};
 
 const HOUR_MS: u64 = 3_600_000;
@@ -164,23 +163,13 @@ fn next_entry(state: &State, ops: Vec<Op>) -> Entry {
     next
 }
 
-/// Programs of the first release compare plain numbers.
 #[test]
-fn first_release_gets_higher_revisions_instead_of_epochs() {
+fn first_release_keeps_its_revisions_in_a_new_epoch() {
     let (before, after) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let old = old_state(before.path(), 1);
     let (state, _) = restored(&old, after.path());
-    let default = repo("default");
-    let (was, head) = (old.view().head(&default).unwrap(), state.view().head(&default).unwrap());
-    assert_eq!((head.revision, head.commit), (was.revision + 1_000_000, was.commit));
-    let target = state.view().targets[&default].clone();
-    assert_eq!(target.record.serial, old.view().targets[&default].record.serial + 1_000_000);
-    assert_eq!((epoch::of_serial(target.record.serial), target.record.repos[&default]), (0, head));
-    assert_eq!(state.revision_of(&default, head.commit).unwrap(), Some(head.revision));
-    // Both numbers are the same commit, and the earlier ones are as they were.
-    let commit =
-        |state: &State, number| state.revision(&default, number).unwrap().map(|found: RevisionRecord| found.commit);
-    assert_eq!((commit(&state, was.revision), commit(&state, head.revision)), (Some(was.commit), Some(was.commit)));
-    assert_eq!(commit(&state, 1), commit(&old, 1));
-    assert_eq!(state.commit_before(&default, head.revision).unwrap(), commit(&old, was.revision - 1));
+    let (view, default) = (state.view(), repo("default"));
+    assert_eq!(view.head(&default), old.view().head(&default));
+    assert!(view.epoch() > 0);
+    assert_eq!(epoch::of_serial(view.targets[&default].record.serial), view.epoch());
 }

@@ -1,6 +1,6 @@
 //! What an alert says to people, in any format: its record, the commits that it is about, and a link to the console.
 //!
-//! Commits and links are looked up when an alert is sent. So the records stay as former releases read them.
+//! Commits and links are looked up when an alert is sent.
 
 use std::io;
 
