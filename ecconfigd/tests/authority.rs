@@ -238,10 +238,13 @@ async fn old_key_forges_nothing_once_a_rotation_begins() {
 
     until("the secrets", async || rotation(&server).await.secrets_encrypted).await;
     let finish = format!("{ROTATION}/finish");
+    let way_back = || server.server.app().core.upgrade().way_back().unwrap();
+    assert!(way_back().is_some());
     let refused = problem(server.post(&finish, &json!({})).await).await;
     assert_eq!(refused["detail"], "this would cut off web2");
     let finished: CaRotation = server.post(&finish, &json!({"cut_off": ["web2"]})).await.json().await.unwrap();
     assert_eq!((finished.step, &finished.accounts[..]), (RotationStep::Finished, &["admin".to_owned()][..]));
+    assert_eq!(way_back(), None, "a backup from before an upgrade has the old CA");
     assert!(!is_accepted(&server, &off).await);
     let view = server.server.app().core.authority().view();
     let cut_off = view.nodes.values().filter(|node| view.is_cut_off(node));

@@ -112,12 +112,37 @@ async fn write_the_fixture() {
     core.shutdown().await;
 }
 
+/// Raises the version as the server program does, and checks that nothing else is written before.
+async fn upgrade(core: &Core) {
+    let due = tokio::time::timeout(Duration::from_secs(60), async {
+        loop {
+            match core.upgrade().check().await {
+                Some(due) => return due,
+                None => tokio::time::sleep(Duration::from_millis(10)).await,
+            }
+        }
+    });
+    let due = due.await.expect("a lone server leads");
+    assert!(core.commit(&Actor::Server, request(3, vec![put("default/early.txt", "")])).await.is_err());
+    let refused =
+        core.inner.proposer.propose_at(0, vec![Op::AbortUpload { upload: UploadId([9; 16]) }], Vec::new()).await;
+    assert_eq!(
+        refused.unwrap_err().to_string(),
+        crate::error::Error::NotDone("the cluster is being upgraded".into()).to_string()
+    );
+    assert_eq!(core.view().version, 1);
+
+    core.upgrade().raise(due).await.unwrap();
+    assert_eq!(core.upgrade().way_back().unwrap().map(|record| record.term), Some(due.term));
+    core.wait_ready(Duration::from_secs(20)).await.unwrap();
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_version_1_directory_opens_completely() {
     let dir = unpacked();
     let expected = std::fs::read_to_string(dir.path().join("expected")).unwrap();
     let core = Core::open(small(dir.path())).await.unwrap();
-    core.wait_ready(Duration::from_secs(20)).await.unwrap();
+    upgrade(&core).await;
     let state = core.inner.proposer.state.clone();
     let mut lines = expected.lines();
     let (index, hash) = (lines.next().unwrap().parse().unwrap(), lines.next().unwrap());
