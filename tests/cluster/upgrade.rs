@@ -167,23 +167,23 @@ fn way_back_is_saved_by_an_able_voter_only() {
         lab.terminate(name);
         lab.machine_mut(name).build = Build::This;
     }
-    for name in ["n1", "n2"] {
+    for name in ["n2", "n3"] {
         std::fs::write(lab.machine(name).data().join("before-upgrade"), "").unwrap();
         lab.start(name);
     }
     eventually("a backup has failed", || {
-        ["n1", "n2"]
+        ["n2", "n3"]
             .iter()
             .any(|name| lab.machine(name).log().contains("the backup before it has failed"))
             .then_some(())
     });
-    lab.start("n3");
-    lab.wait_ready("n3");
-    let way_back = lab.machine("n3").data().join("before-upgrade");
+    lab.start("n1");
+    lab.wait_ready("n1");
+    let way_back = lab.machine("n1").data().join("before-upgrade");
     assert!(way_back.join("backup.age").exists());
 
     // The backup contains the CA's key.
-    lab.eccfg_ok(&["node", "demote", "n3"]);
+    lab.eccfg_ok(&["node", "demote", "n1"]);
     eventually("the learner has deleted it", || (!way_back.exists()).then_some(()));
 }
 

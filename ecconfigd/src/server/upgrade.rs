@@ -1,11 +1,11 @@
-//! Upgrades a cluster of a lower version, and afterwards deletes the way back when its time has come.
+//! Upgrades a cluster of a lower version, and deletes the way back when its time has come.
 
 use std::time::Duration;
 
 use ec_wire::error::Chain;
 use ec_wire::sync::blocking;
 use ecconfigd_api::backup::way_back;
-use ecconfigd_replica::core::{Core, remove_way_back};
+use ecconfigd_replica::core::Core;
 use ecconfigd_replica::lifecycle::Due;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
@@ -20,8 +20,16 @@ const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Runs until there is nothing left to do, or until `stop`.
 pub(super) async fn run(core: Core, stop: CancellationToken) {
     let work = async {
-        upgrade(&core, &stop).await;
-        expire_way_back(&core).await;
+        let mut saved = None;
+        let mut failure = String::new();
+        while !core.upgrade().is_done() {
+            take_step(&core, &mut saved, &stop).await;
+            expire_way_back(&core, &mut failure).await;
+        }
+        while way_back::directory(&core).exists() {
+            expire_way_back(&core, &mut failure).await;
+            sleep(EXPIRY_INTERVAL).await;
+        }
     };
     stop.run_until_cancelled(work).await;
 }
@@ -36,52 +44,23 @@ pub(super) async fn afterwards(core: Core, stop: CancellationToken, task: impl F
     task.await;
 }
 
-/// How far this server has come with the way back.
-#[derive(Clone, Copy)]
-enum Progress {
-    Unsaved,
-    Saved(Due),
-    /// The raise may be committed although its answer was lost, so the backup has to stay.
-    Proposed(Due),
-}
-
-async fn upgrade(core: &Core, stop: &CancellationToken) {
-    let mut progress = Progress::Unsaved;
-    while !core.upgrade().is_done() {
-        // The servers are asked again after the backup, because an old one may have returned meanwhile.
-        progress = match (core.upgrade().check().await, progress) {
-            (Some(due), Progress::Saved(saved) | Progress::Proposed(saved)) if saved == due => {
-                if let Err(error) = core.upgrade().raise(due).await {
-                    tracing::warn!("the cluster version was not raised: {}", Chain(&error));
-                    sleep(CHECK_INTERVAL).await;
-                }
-                Progress::Proposed(due)
-            }
-            (Some(due), _) => match save_way_back(core, due, stop).await {
-                Ok(()) => Progress::Saved(due),
-                Err(why) => {
-                    core.upgrade().give_up(&why).await;
-                    sleep(RETRY_INTERVAL).await;
-                    Progress::Unsaved
-                }
-            },
-            // An old server may go on for long, and would not delete the backup when it destroys a secret.
-            (None, Progress::Saved(_)) => {
-                discard_way_back(core).await;
-                Progress::Unsaved
-            }
-            (None, unchanged) => {
-                sleep(CHECK_INTERVAL).await;
-                unchanged
-            }
-        };
+/// Saving and raising are two steps, because an old server may return during the backup. `saved` says for which term the
+/// way back was saved.
+async fn take_step(core: &Core, saved: &mut Option<Due>, stop: &CancellationToken) {
+    let Some(due) = core.upgrade().check().await else { return sleep(CHECK_INTERVAL).await };
+    if *saved == Some(due) {
+        if let Err(error) = core.upgrade().raise(due).await {
+            tracing::warn!("the cluster version was not raised: {}", Chain(&error));
+            sleep(CHECK_INTERVAL).await;
+        }
+        return;
     }
-}
-
-async fn discard_way_back(core: &Core) {
-    let data = core.data_dir().to_owned();
-    if let Err(error) = blocking(move || remove_way_back(&data)).await.map_err(std::io::Error::other).flatten() {
-        tracing::error!("the unused backup from before the upgrade cannot be deleted: {error}");
+    match save_way_back(core, due, stop).await {
+        Ok(()) => *saved = Some(due),
+        Err(why) => {
+            core.upgrade().give_up(&why).await;
+            sleep(RETRY_INTERVAL).await;
+        }
     }
 }
 
@@ -95,32 +74,15 @@ async fn save_way_back(core: &Core, due: Due, stop: &CancellationToken) -> Resul
     Ok(())
 }
 
-async fn expire_way_back(core: &Core) {
-    let mut failure = String::new();
-    while way_back::directory(core).exists() {
-        // A state that is being replayed or repaired may lack the record.
-        if core.upgrade().is_done()
-            && core.out_of_service().is_none()
-            && let Err(error) = remove_if_expired(core).await
-            && error.to_string() != failure
-        {
-            failure = error.to_string();
-            tracing::error!("the backup from before the upgrade cannot be checked or deleted: {failure}");
-        }
-        sleep(EXPIRY_INTERVAL).await;
-    }
-}
-
-async fn remove_if_expired(core: &Core) -> std::io::Result<()> {
+/// `failure` is the last one, which is not logged again.
+async fn expire_way_back(core: &Core, failure: &mut String) {
     let core = core.clone();
-    blocking(move || {
-        let directory = way_back::directory(&core);
-        let record = core.upgrade().way_back().map_err(std::io::Error::other)?;
-        if !way_back::is_kept(&directory, record, core.clock_ms())? {
-            remove_way_back(core.data_dir())?;
-            tracing::info!("deleted the backup from before the upgrade");
+    match blocking(move || way_back::remove_if_obsolete(&core)).await.map_err(std::io::Error::other).flatten() {
+        Ok(true) => tracing::info!("deleted the backup from before the upgrade"),
+        Err(error) if error.to_string() != *failure => {
+            *failure = error.to_string();
+            tracing::error!("the backup from before the upgrade cannot be checked or deleted: {error}");
         }
-        Ok(())
-    })
-    .await?
+        Ok(false) | Err(_) => {}
+    }
 }

@@ -75,35 +75,49 @@ pub fn save(
     Ok(files::sync_dir(core.data_dir())?)
 }
 
-/// Whether the directory holds the way back from the raise on record, and is not too old. Blocks.
-pub fn is_kept(directory: &Path, record: Option<WayBackRecord>, clock_ms: u64) -> io::Result<bool> {
-    let Some(record) = record else { return Ok(false) };
-    if clock_ms >= record.clock_ms + KEPT_MS {
+/// Deletes the directory unless it is the way back, or may still become it. Returns whether it did. Blocks.
+pub fn remove_if_obsolete(core: &Core) -> io::Result<bool> {
+    let directory = directory(core);
+    // A state that is being repaired may lack the record.
+    if !directory.is_dir() || core.out_of_service().is_some() {
         return Ok(false);
     }
+    if let Some(term) = saved_term(&directory)? {
+        // The record is read last, because the raise may be applied at any moment.
+        if core.upgrade().may_follow_from(term) {
+            return Ok(false);
+        }
+        let record = core.upgrade().way_back().map_err(io::Error::other)?;
+        if record.is_some_and(|record| is_kept(record, term, core.clock_ms())) {
+            return Ok(false);
+        }
+    }
+    remove_way_back(core.data_dir())?;
+    Ok(true)
+}
+
+/// `None` if the backup was not finished.
+fn saved_term(directory: &Path) -> io::Result<Option<u64>> {
     match files::read_text(&directory.join(TERM_FILE)) {
-        Ok(term) => Ok(term == record.term.to_string()),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+        Ok(term) => term.parse().map(Some).map_err(io::Error::other),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error),
     }
 }
 
+fn is_kept(record: WayBackRecord, saved_term: u64, clock_ms: u64) -> bool {
+    record.term == saved_term && clock_ms < record.clock_ms + KEPT_MS
+}
+
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use super::*;
 
     #[test]
     fn only_the_recorded_raise_is_kept_for_thirty_days() {
-        let dir = tempfile::tempdir().unwrap();
         let record = WayBackRecord { term: 4, clock_ms: 1000 };
-        let is_kept = |record, clock_ms| is_kept(dir.path(), record, clock_ms).unwrap();
-        assert!(!is_kept(Some(record), 1000), "it is unfinished");
-
-        std::fs::write(dir.path().join(TERM_FILE), "4").unwrap();
-        assert!(is_kept(Some(record), 2_592_000_999));
-        assert!(!is_kept(Some(record), 2_592_001_000));
-        assert!(!is_kept(Some(WayBackRecord { term: 6, ..record }), 1000), "another leader has raised the version");
-        assert!(!is_kept(None, 1000));
+        assert!(is_kept(record, 4, 2_592_000_999));
+        assert!(!is_kept(record, 4, 2_592_001_000));
+        assert!(!is_kept(record, 2, 1000), "another leader has raised the version");
     }
 }

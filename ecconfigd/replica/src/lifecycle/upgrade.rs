@@ -96,8 +96,12 @@ impl Upgrade<'_> {
     pub async fn give_up(self, why: &str) {
         let why = format!("the upgrade waits, because the backup before it has failed: {why}");
         set_obstacle(&self.core.memory::<Obstacles>().backup, Some(why));
-        leadership::transfer_away(&self.core.inner.proposer, "the backup before the upgrade has failed", |_| true)
-            .await;
+        // In turn, so that two voters which both fail do not keep the lead from a third.
+        let mut voters = self.servers().await;
+        voters.retain(|server| server.is_voter && server.release == Release::Current);
+        let next = voters.iter().find(|voter| voter.raft_id > self.core.inner.raft_id).or(voters.first());
+        let is_next = |id| next.is_some_and(|next| next.raft_id == id);
+        leadership::transfer_away(&self.core.inner.proposer, "the backup before the upgrade has failed", is_next).await;
     }
 
     /// Asks the other servers for their releases, and hands the lead to an older one. Returns `Some` if this server is
@@ -144,6 +148,12 @@ impl Upgrade<'_> {
     /// The record of the last raise, unless something has happened since that a backup from before must not undo.
     pub fn way_back(self) -> Result<Option<WayBackRecord>> {
         Ok(self.core.replicated().state().way_back()?)
+    }
+
+    /// Whether a raise that the leader of this term has proposed may still be applied here.
+    pub fn may_follow_from(self, term: u64) -> bool {
+        let view = self.core.view();
+        view.version < NEWEST && view.applied.is_none_or(|applied| applied.leader_id.term <= term)
     }
 
     fn leading_term(self) -> Option<u64> {
