@@ -107,7 +107,7 @@ impl Metrics {
             counter("cidr_watched_forgotten", "Addresses that alarms forgot at max_watched", &metrics.forgotten);
             registry.register("cidr_alarms", "Thresholds found reached", metrics.alarms.clone());
             registry.register("cidr_lines_matched", "Lines of logs that matched", metrics.matched.clone());
-            registry.register("ec_blocks", "Running blocks", metrics.blocks.clone());
+            registry.register("cidr_blocks", "Running blocks", metrics.blocks.clone());
             registry.register("cidr_watched", "Addresses with recent events of an alarm", metrics.watched.clone());
             registry.register("cidr_findings", "Findings in cidr status", metrics.findings.clone());
             registry.register("cidr_waiting", "Records that wait for a CIDR server", metrics.waiting.clone());

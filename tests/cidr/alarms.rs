@@ -116,7 +116,7 @@ fn full_list_makes_room_and_says_so() {
     node.wait_for_blocks(&["198.51.100.1/32", "198.51.100.3/32"]);
     assert!(node.finding("blocks-full").unwrap().contains("1 blocks ended early"));
     let metrics = node.get("/metrics").1;
-    for line in ["ec_blocks 2", "cidr_blocks_displaced_total 1", "cidr_alarms_total{series=\"short\"} 2"] {
+    for line in ["cidr_blocks 2", "cidr_blocks_displaced_total 1", "cidr_alarms_total{series=\"short\"} 2"] {
         assert!(metrics.contains(line), "{line}: {metrics}");
     }
 }
