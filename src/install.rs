@@ -69,7 +69,7 @@ pub(crate) fn main(options: &Options) -> ExitCode {
 }
 
 /// Creates what the units need, and makes systemd read them. Errors are those of the commands: without the
-/// permissions of root the files alone are of use.
+/// privileges of root the files alone are of use.
 fn activate(prefix: &Path) {
     let commands: [(&str, &[&str], Option<&str>); 3] = [
         ("systemd-sysusers", &[], Some(SYSUSERS)),

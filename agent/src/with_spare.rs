@@ -10,6 +10,7 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
+pub(crate) use ec_client::agent_files::exists_with_spare as exists;
 use ec_client::agent_files::spare_of;
 use ec_daemon::os::files::{self, FileError};
 use nix::unistd::{Uid, geteuid};
@@ -55,11 +56,6 @@ pub(crate) fn store_bytes(path: &Path, bytes: &[u8]) -> Result<(), FileError> {
     files::write_atomic(path, bytes, MODE)?;
     write_spare(path, bytes);
     Ok(())
-}
-
-/// Whether the file or its copy exists.
-pub(crate) fn exists(path: &Path) -> bool {
-    path.exists() || spare_of(path).exists()
 }
 
 /// Whether a JSON file is intact, and its copy is missing or differs.

@@ -158,7 +158,7 @@ impl CommandError {
         }
     }
 
-    /// The gate's mistakes as `file:line: message`. One hint that there is follows at the end, different ones their
+    /// The gate's mistakes as `file:line: message`. A single hint follows at the end. Different hints follow their
     /// mistakes.
     pub(crate) fn of_mistakes(
         message: &str,

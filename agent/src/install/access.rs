@@ -333,7 +333,7 @@ pub(crate) fn own(file: impl AsFd, uid: u32, gid: u32, ownership: Ownership) -> 
 }
 
 /// Copies access control lists and the label of SELinux, as far as the file system has them. Other attributes
-/// are permissions of a program, which its next version must not inherit.
+/// are privileges of a program, which its next version must not inherit.
 pub(super) fn copy_attributes(model: impl AsFd, made: impl AsFd) {
     const NAMES: [&str; 3] = ["system.posix_acl_access", "system.posix_acl_default", "security.selinux"];
     let mut value = [0_u8; 4096];

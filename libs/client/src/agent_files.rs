@@ -11,8 +11,12 @@ pub const LEFT_MARK: &str = ".eccluster-left";
 
 /// Whether the agent with this data directory has stopped in the middle of an installation.
 pub fn is_interrupted(data: &Path) -> bool {
-    let journal = data.join(BEGUN);
-    journal.exists() || spare_of(&journal).exists()
+    exists_with_spare(&data.join(BEGUN))
+}
+
+/// Whether a file in the agent's data directory or its copy exists.
+pub fn exists_with_spare(path: &Path) -> bool {
+    path.exists() || spare_of(path).exists()
 }
 
 /// Marks a working copy, if it exists, as that of a node which has left.

@@ -99,8 +99,7 @@ fn ago(text: &str) -> Option<u64> {
     }
     words.chunks(2).try_fold(0_u64, |sum, pair| {
         let count = if matches!(pair[0], "a" | "an" | "one") { 1 } else { pair[0].parse::<u64>().ok()? };
-        let unit = if pair[1] == "hs" { "h" } else { pair[1] };
-        sum.checked_add(parse_duration(&format!("{count}{unit}"))?.as_micros().try_into().ok()?)
+        sum.checked_add(parse_duration(&format!("{count} {}", pair[1]))?.as_micros().try_into().ok()?)
     })
 }
 
@@ -305,6 +304,7 @@ mod tests {
         {
             assert_eq!(parse(wrong, now()), None, "{wrong:?}");
         }
+        assert_eq!(parse("1 30min ago", now()), None, "two numbers are not one");
     }
 
     #[test]

@@ -112,15 +112,19 @@ impl FromStr for HumanDuration {
 
     fn from_str(text: &str) -> Result<Self, UnitError> {
         let (number, unit) = split(text, DURATION_EXPECTED)?;
-        let is_unit = || parse_duration(&format!("1{unit}")).is_some() && unit.chars().all(char::is_alphabetic);
         match parse_duration(&format!("{number}{unit}")) {
             Some(duration) if duration <= Duration::from_nanos(u64::MAX) => Ok(Self(duration)),
             Some(_) => Err(UnitError::TooLarge { text: shorten(text) }),
-            None if is_unit() && !number.contains('.') => Err(UnitError::TooLarge { text: shorten(text) }),
-            None if is_unit() => Err(UnitError::Malformed { text: shorten(text), rule: DURATION_RULE }),
+            None if is_duration_unit(unit) && !number.contains('.') => Err(UnitError::TooLarge { text: shorten(text) }),
+            None if is_duration_unit(unit) => Err(UnitError::Malformed { text: shorten(text), rule: DURATION_RULE }),
             None => Err(wrong_unit(text, unit, DURATION_UNITS, DURATION_RULE)),
         }
     }
+}
+
+/// jiff's errors have no kinds. With a valid unit, the number must be what is wrong.
+fn is_duration_unit(unit: &str) -> bool {
+    unit.chars().all(char::is_alphabetic) && parse_duration(&format!("1{unit}")).is_some()
 }
 
 impl fmt::Display for HumanDuration {

@@ -16,7 +16,7 @@ use crate::Renderer;
 use config_documents::{ConfError, FileKind, Files, FilesError, Mistake};
 use ec_wire::panics;
 
-/// The exit status of a worker that could not give up its permissions.
+/// The exit status of a worker that could not give up its privileges.
 pub(super) const NO_SANDBOX: u8 = 3;
 
 /// Runs a worker until its parent closes the socket that is its standard input. The argument is its memory in bytes.

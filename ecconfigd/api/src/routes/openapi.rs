@@ -59,7 +59,7 @@ const COMMIT: &str = "^[0-9a-f]{40}$";
 const REVISION: &str = "^(r?[0-9]{1,18}|[0-9a-fA-F]{7,40})$";
 const MODE: &str = "^(100644|100755|120000)$";
 const BASE64: &str = "^([A-Za-z0-9+/]{4})*([A-Za-z0-9+/][AQgw]==|[A-Za-z0-9+/]{2}[AEIMQUYcgkosw048]=)?$";
-/// With at most so many digits that the nanoseconds fit into 64 bits.
+/// The canonical spelling, with at most so many digits that the nanoseconds fit into 64 bits.
 const DURATION: &str =
     "^([0-9]{1,19}ns|[0-9]{1,16}us|[0-9]{1,13}ms|[0-9]{1,10}s|[0-9]{1,8}m|[0-9]{1,6}h|[0-9]{1,5}d|[0-9]{1,4}w)$";
 /// Of a path, names without NUL between single slashes. What else git forbids is too much for a pattern.

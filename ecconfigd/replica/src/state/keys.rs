@@ -23,8 +23,8 @@
 //! auditor/<name>                   whether an account has the permission to read the audit log
 //! filesonly/<name>                 the account is limited to the files
 //! user/<name>  account/<name>  group/<name>                   accounts; their limits; groups
-//! person/<name>                    the issuer and subject of a provider's account, and the claims that gave it
-//! permissions mapping/<kind> <value>           the permissions that a claim or a mail address gives
+//! person/<name>                    the issuer and subject of a provider's account, and the claims that give permissions
+//! mapping/<kind> <value>           the permissions that a claim or a mail address gives
 //! maker/<name>                     who has created a local account, and who has set its password
 //! invitation/<name>                the id of the account's latest invitation among the tokens, and who has created it
 //! token/<id>  tokenlimit/<id>  ntoken/<id>                    API tokens; their limits; one-time tokens

@@ -112,8 +112,11 @@ impl ProxySetting {
     pub fn of_machine(config: &Path) -> Result<Option<Self>, ProxyError> {
         let path = config.join(BOOT);
         // Programs that need nothing else of the file run although it is invalid.
-        let text = files::read_text(&path).unwrap_or_default();
-        if !text.lines().any(is_proxy_line) {
+        let may_have_proxy = match files::read_text(&path) {
+            Ok(text) => text.lines().any(is_proxy_line),
+            Err(error) => error.kind() == std::io::ErrorKind::InvalidData,
+        };
+        if !may_have_proxy {
             return Ok(None);
         }
         Ok(Self::of_boot(&load_local::<Boot>(&path)?.unwrap_or_default(), config))
@@ -285,5 +288,20 @@ impl fmt::Debug for Proxy {
 impl fmt::Debug for ProxySetting {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("ProxySetting").field("password_file", &self.password_file).finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn undecodable_settings_do_not_hide_a_proxy() {
+        let dir = tempfile::tempdir().unwrap();
+        let text: Vec<u8> = "proxy = 'http://proxy:3128'\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
+        std::fs::write(dir.path().join(BOOT), text).unwrap();
+        let error = ProxySetting::of_machine(dir.path()).map(drop).unwrap_err();
+        assert!(ec_wire::error::Chain(&error).to_string().contains("UTF-16"), "{error}");
     }
 }

@@ -24,7 +24,12 @@ pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, DecodeError> {
 
 /// Decodes a file that is no document, such as a password or a CA. All line ends become newlines.
 pub fn decoded(bytes: &[u8]) -> Result<String, DecodeError> {
-    Ok(decode(bytes)?.replace("\r\n", "\n").replace('\r', "\n"))
+    let text = decode(bytes)?;
+    // Such a file has zero bytes between others only if it is in UTF-16, which may begin with any character.
+    if text.trim_matches('\0').contains('\0') {
+        return Err(DecodeError::Unmarked);
+    }
+    Ok(text.replace("\r\n", "\n").replace('\r', "\n"))
 }
 
 /// Recognises UTF-16 by its byte order mark, or by the zero bytes of its first two characters.
@@ -52,6 +57,8 @@ mod tests {
             let marked: Vec<u8> = "\u{feff}Größe: 10 €\r\n".encode_utf16().flat_map(unit).collect();
             assert_eq!(decoded(&marked).as_deref(), Ok("Größe: 10 €\n"));
             assert_eq!(decoded(&marked[2..]), Err(DecodeError::Unmarked));
+            let password: Vec<u8> = "Łukasz-secret".encode_utf16().flat_map(unit).collect();
+            assert_eq!(decoded(&password), Err(DecodeError::Unmarked));
         }
         for bytes in [&b""[..], b"a", b"ab", b"\0\0\0\0\0\0", b"\x7fELF\x02\x01\x01\0\0\0\0\0"] {
             assert!(decode(bytes).is_ok(), "{bytes:?}");
