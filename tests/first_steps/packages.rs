@@ -47,6 +47,8 @@ cat > /root/commits <<'END'
 i=0
 while [ ! -e /root/stop ]; do
   i=$((i + 1))
+  # If the servers have paused just after a commit, the working copy lacks it.
+  until eccfg --wc /root/conf pull; do sleep 0.2; done
   echo $i > /root/conf/default/number
   until eccfg --wc /root/conf commit --add-all -m "number $i"; do sleep 0.2; done
   echo "number $i" >> /root/committed
@@ -260,8 +262,6 @@ fn previous_cluster(version: u32) -> Machines {
 }
 
 const SERVERS: [&str; 3] = ["n1", "n2", "n3"];
-/// Where the manual's way back moves the data of a server.
-const LOST: &str = "/var/lib/eccluster/lost";
 /// How long the address may be silent while its owner is upgraded: an election takes less than a second.
 const LONGEST_SILENCE: Duration = Duration::from_secs(5);
 
@@ -270,6 +270,7 @@ const LONGEST_SILENCE: Duration = Duration::from_secs(5);
 fn upgrade_guide_leads_forth_and_back() {
     let machines = previous_cluster(released::CLUSTER_VERSION);
     super::place_package(&machines, &SERVERS);
+    machines.run("n1", "cp /var/lib/eccluster/ecconfigd/{ca.pem,admin-password} ~");
     let mut blocks = super::blocks_of(&super::manual::list("upgrade"));
     let restore = blocks.pop().unwrap();
     super::run_blocks(&machines, &SERVERS, blocks);
@@ -281,8 +282,7 @@ fn upgrade_guide_leads_forth_and_back() {
     let commands = restore.commands.replace("n3", &name).replace("10.78.0.3", &address);
     super::run_blocks(&machines, &SERVERS, vec![Block { machine: name, commands }]);
 
-    let eccfg =
-        format!("eccfg --server https://{address}:2027 --ca {LOST}/ca.pem --password-file {LOST}/admin-password");
+    let eccfg = format!("eccfg --server https://{address}:2027 --ca ~/ca.pem --password-file ~/admin-password");
     machines.wait("n1", &format!("{eccfg} cluster version | grep 'at version {}'", released::CLUSTER_VERSION));
     machines.run("n1", &format!("{eccfg} log --repo default | grep Daemons"));
 
