@@ -384,8 +384,7 @@ mod tests {
             (minute, Some(after(60)), Some(after(110)), 90),
         ] {
             let stream = AgentStream { opened, ..AgentStream::new(poll) };
-            let contact =
-                Contact { last: here, last_elsewhere: elsewhere, streams: vec![Arc::new(stream)], ..Contact::UNKNOWN };
+            let contact = Contact { last: here, last_elsewhere: elsewhere, streams: vec![Arc::new(stream)] };
             let heard = contact.heard_here(after(200)).max(elsewhere);
             assert_eq!(heard, Some(after(200 - ago)), "{poll:?} {here:?} {elsewhere:?}");
         }
