@@ -278,7 +278,7 @@ fn upgrade_guide_leads_forth_and_back() {
     // The page restores on n3. The reader uses the server that has the backup.
     let number = server_with_backup(&machines);
     let name = format!("n{number}");
-    let address = format!("10.78.0.{number}");
+    let address = format!("{name}.example");
     let commands = restore.commands.replace("n3", &name).replace("10.78.0.3", &address);
     super::run_blocks(&machines, &SERVERS, vec![Block { machine: name, commands }]);
 
