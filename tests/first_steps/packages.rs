@@ -287,7 +287,7 @@ fn upgrade_guide_leads_forth_and_back() {
     machines.run("n1", &format!("{eccfg} log --repo default | grep Daemons"));
 
     // The old agents and daemons read the files that the new ones have left, and follow the restored server.
-    let commit = format!("echo Back > text; {eccfg} put text default/motd/text --repo default -m Back --wait");
+    let commit = format!("echo Back > text; {eccfg} put text default/motd/text -m Back --wait");
     machines.wait("n1", &format!("test $({eccfg} node list | grep -c 'agent healthy') = 3"));
     machines.run("n1", &commit);
     for name in SERVERS {
