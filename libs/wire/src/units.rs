@@ -268,10 +268,13 @@ fn split<'a>(text: &'a str, expected: &'static str) -> Result<(&'a str, &'a str)
     if !trimmed.starts_with(|c: char| c.is_ascii_digit()) {
         return Err(UnitError::NoNumber { text: shorten(text), expected });
     }
-    let Some(end) = trimmed.find(|c: char| !c.is_ascii_digit() && c != '.') else {
+    let is_of_number = |c: char| c.is_ascii_digit() || c == '.';
+    let (number, rest) = trimmed.split_at(trimmed.find(|c| !is_of_number(c)).unwrap_or(trimmed.len()));
+    let rest = rest.trim_start();
+    if rest.is_empty() || rest.starts_with(is_of_number) {
         return Err(UnitError::NoUnit { text: shorten(text), expected });
-    };
-    Ok((&trimmed[..end], trimmed[end..].trim_start()))
+    }
+    Ok((number, rest))
 }
 
 /// The error for what follows the first number: one word is an unknown unit.
@@ -413,5 +416,13 @@ mod tests {
             let _ = text.parse::<HumanDuration>();
             let _ = text.parse::<HumanSize>();
         }
+    }
+
+    #[test]
+    fn two_numbers_are_not_joined() {
+        for text in ["1 30m", "1 .5h"] {
+            assert!(matches!(text.parse::<HumanDuration>(), Err(UnitError::NoUnit { .. })), "{text}");
+        }
+        assert!(matches!("1 5GiB".parse::<HumanSize>(), Err(UnitError::NoUnit { .. })));
     }
 }
