@@ -18,7 +18,7 @@ pub struct Discrepancy {
     pub files: BTreeSet<PathBuf>,
     /// One line that says what is in effect instead, with file and line where they are known.
     pub message: String,
-    /// The command or the edit that corrects it, such as "run `systemctl restart app`".
+    /// The command or the edit that corrects it, for the operator.
     pub remedy: String,
 }
 

@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use config_documents::reload::UnitReload;
 use serde::{Deserialize, Serialize};
 
 use crate::migration::MigrationRecord;
@@ -259,7 +260,7 @@ impl Footprint {
     /// Returns the units of a service, and those that it only reloads. A user's units are left out.
     pub(crate) fn known_units(&self, service: &Service) -> BTreeSet<String> {
         let mut units = BTreeSet::from_iter(self.units_of(service));
-        if !service.reload.iter().any(|word| word == "--user") {
+        if !service.unit_reload.as_ref().is_some_and(UnitReload::is_for_user) {
             units.extend(service.reloaded_units.iter().cloned());
         }
         units

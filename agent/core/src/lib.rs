@@ -55,7 +55,7 @@ pub use record::{PendingUpdate, Record, RejectedTarget};
 pub use refusal::{Failure, Refusal};
 pub use report::AgentReport;
 pub use revisions::{Heads, NodeRevisions, Revisions};
-pub use services::{InstallEntry, OwnKeys, Service, Services};
+pub use services::{InstallEntry, OwnKeys, RecipeProperties, Service, ServiceRecipe, Services, is_same_unit};
 pub use time::Now;
 pub use transition::{Reverted, ServiceRevert};
 pub use way_back::{GRACE, WayBack};

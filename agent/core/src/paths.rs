@@ -7,12 +7,12 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-/// A path below the root of the working copy, such as `default/nginx/nginx.conf`.
+/// A path below the root of the working copy, such as `default/web/site.conf`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct TreePath(String);
 
-/// An absolute path on the machine, such as `/etc/nginx/nginx.conf`.
+/// An absolute path on the machine, such as `/etc/web/site.conf`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct MachinePath(String);

@@ -58,6 +58,8 @@ pub struct Settings {
     pub keeps_own_files: bool,
     /// The names of the services of `agent.toml`.
     pub local: BTreeSet<String>,
+    /// The unit that removes the packet filter's tables of all programs when it stops.
+    pub firewall_unit: String,
 }
 
 /// What the agent knows about the cluster when an attempt begins.

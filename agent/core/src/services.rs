@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use config_documents::reload::UnitReload;
 use config_documents::schema::agent::{Install, Watch};
 use config_documents::schema::declared_files::DeclaredFiles;
 use config_documents::schema::downloads::Download;
@@ -15,6 +16,7 @@ use config_documents::services::{MaintenanceCommand, Metrics};
 use ec_wire::changes::WORKING_COPY;
 use ec_wire::spec::{DeclaredBy, DeclaredService};
 
+use crate::work::commands::Prover;
 use crate::{MachinePath, TreePath};
 
 #[derive(Clone, Debug, Default)]
@@ -43,12 +45,16 @@ pub struct Service {
     pub check: Vec<String>,
     pub reload: Vec<String>,
     pub verify: Vec<String>,
+    /// `reload`, if it names units.
+    pub unit_reload: Option<UnitReload>,
     /// The units that `reload` names.
     pub reloaded_units: Vec<String>,
     /// The built-in recipe whose step `reload` is.
-    pub reloading_recipe: Option<String>,
-    /// The built-in recipe that can ask its program whether the files are in effect.
-    pub proving_recipe: Option<String>,
+    pub reloading_recipe: Option<ServiceRecipe>,
+    /// What can say whether its program has loaded the files.
+    pub prover: Option<Prover>,
+    /// The built-in recipe whose spool has to be watched.
+    pub spool_recipe: Option<String>,
     /// `None` if it is not watched between changes.
     pub watch: Option<Watch>,
     /// A user without permissions can make `health` fail, by changing their own home. Such a failure is never blamed on
@@ -82,6 +88,25 @@ pub struct Service {
     pub lacks_files: bool,
     /// It lacks files, and has no edit or link either. So it must not be started.
     pub is_idle: bool,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ServiceRecipe {
+    pub name: String,
+    pub properties: RecipeProperties,
+}
+
+/// What the steps have to know about a built-in recipe.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RecipeProperties {
+    /// It downloads images before an update, and has to tell its files from the machine's.
+    pub runs_containers: bool,
+    /// Its reload does nothing but restart units.
+    pub only_restarts: bool,
+    /// Its program refuses work when its spool lacks space.
+    pub has_spool: bool,
+    /// See [`Service::health_depends_on_users`].
+    pub health_depends_on_users: bool,
 }
 
 /// An entry of a service's `install`, or one path that it edits or makes a link.
@@ -282,27 +307,24 @@ impl Service {
         !self.prerequisites.fetch.is_empty() || self.lasting_paths().next().is_some()
     }
 
-    /// Whether its recipe downloads images before an update, and has to tell its files from the machine's.
     pub fn runs_containers(&self) -> bool {
-        self.reloading_recipe.as_deref() == Some("quadlet")
+        self.reloading_recipe.as_ref().is_some_and(|recipe| recipe.properties.runs_containers)
     }
 
-    /// Whether it is watched, and the recipe `postfix` reloads or probes it.
-    pub(crate) fn watches_postfix(&self) -> bool {
-        let is_probed =
-            matches!(self.health(), Some([_, step, recipe, ..]) if step == "recipe-step" && recipe == "postfix");
-        is_probed || (self.watch.is_some() && self.reloading_recipe.as_deref() == Some("postfix"))
+    /// Returns the verb of a `reload` that does nothing but pass it to systemd.
+    pub(crate) fn plain_verb(&self) -> Option<&str> {
+        self.unit_reload.as_ref().filter(|reload| reload.is_plain()).map(|reload| reload.verb.as_str())
     }
 
-    /// Whether `reload` is a plain `systemctl reload UNIT…`, which starts no running unit anew.
+    /// Whether `reload` starts no running unit anew.
     pub(crate) fn only_signals(&self) -> bool {
-        matches!(self.reload.as_slice(), [_, verb, units @ ..] if verb == "reload" && units == self.reloaded_units)
+        self.plain_verb() == Some("reload")
     }
 
     /// Whether `reload` does nothing but restart units.
     pub fn only_restarts(&self) -> bool {
-        let is_plain = matches!(self.reload.as_slice(), [_, verb, units @ ..] if verb.ends_with("restart") && units == self.reloaded_units);
-        (is_plain && !self.reloaded_units.is_empty()) || self.reloading_recipe.as_deref() == Some("systemd")
+        self.plain_verb().is_some_and(|verb| verb.ends_with("restart"))
+            || self.reloading_recipe.as_ref().is_some_and(|recipe| recipe.properties.only_restarts)
     }
 
     /// Whether both reload one unit, which then reads the files of both.
@@ -316,6 +338,6 @@ impl Service {
 }
 
 /// A name without a type is that of a service.
-pub(crate) fn is_same_unit(one: &str, other: &str) -> bool {
+pub fn is_same_unit(one: &str, other: &str) -> bool {
     one.trim_suffix(".service") == other.trim_suffix(".service")
 }

@@ -6,22 +6,19 @@ pub mod isolate;
 pub(super) mod leftover;
 pub(super) mod proofs;
 pub(super) mod running;
-pub(super) mod systemd;
 pub(super) mod turns;
 pub(super) mod verify;
 
-use agent_core::work::commands::Proof;
-use agent_core::{InstallEntry, OwnKeys, Service};
+use agent_core::work::commands::Prover;
+use agent_core::{InstallEntry, OwnKeys, Service, ServiceRecipe};
 use config_documents::schema::agent;
 use config_documents::schema::prerequisites::OnRemoval;
 use config_documents::services::Entry;
-use config_plan::reload::{managed_units, recipe_of};
+use config_plan::reload::{UnitReload, managed_units, recipe_of};
 use ec_wire::spec::DeclaredService;
 
-use self::systemd::UnitCommand;
 use crate::downloads;
 use crate::install::declared_entry;
-use crate::recipe_steps::has_proof;
 
 /// Returns a service of `services.toml`, as a plan has it.
 pub(crate) fn service_of_entry(Entry { service: document, written }: &Entry, declaration: DeclaredService) -> Service {
@@ -61,19 +58,25 @@ pub(crate) fn service_of(
     };
     let reload = document.reload.clone().unwrap_or_default();
     let health = document.watch.as_ref().and_then(|watch| watch.health.as_deref());
+    let unit_reload = UnitReload::parse(&reload);
+    let reloading_recipe = recipe_in(&reload);
+    let probing_recipe = health.and_then(recipe_in);
+    let spool_recipe = probing_recipe.iter().chain(&reloading_recipe).find(|recipe| recipe.properties.has_spool);
     Service {
         name: name.clone(),
         declaration,
         paths: document.paths.clone(),
         install: document.install.iter().enumerate().map(entry).collect(),
         check: document.check.clone().unwrap_or_default(),
-        reloaded_units: UnitCommand::for_watching(&reload).map(|command| command.units).unwrap_or_default(),
-        reloading_recipe: recipe_of(&reload).map(str::to_owned),
+        reloaded_units: unit_reload.iter().flat_map(|command| command.units.clone()).collect(),
+        unit_reload,
+        spool_recipe: document.watch.as_ref().and(spool_recipe).map(|recipe| recipe.name.clone()),
+        reloading_recipe,
         reload,
         verify: document.verify.clone().unwrap_or_default(),
         watch: document.watch.clone(),
-        health_depends_on_users: health.and_then(recipe_of) == Some("logins"),
-        proving_recipe: proving_recipe(document, used),
+        health_depends_on_users: probing_recipe.is_some_and(|recipe| recipe.properties.health_depends_on_users),
+        prover: prover(document, used),
         stay_connected: document.stay_connected,
         settle: document.settle.get(),
         timeout: document.timeout.get(),
@@ -83,12 +86,19 @@ pub(crate) fn service_of(
     }
 }
 
+/// Returns the built-in recipe whose step a command is.
+fn recipe_in(command: &[String]) -> Option<ServiceRecipe> {
+    let name = recipe_of(command)?;
+    let properties = agent_recipes::find(name).map(|recipe| recipe.properties()).unwrap_or_default();
+    Some(ServiceRecipe { name: name.to_owned(), properties })
+}
+
 /// The proof of a recipe also applies if the service has its own `verify`, as long as it reloads that program.
-fn proving_recipe(document: &agent::Service, used: Option<&str>) -> Option<String> {
+fn prover(document: &agent::Service, used: Option<&str>) -> Option<Prover> {
     let reload = document.reload.as_deref().unwrap_or_default();
     let units = managed_units(None, reload);
     let stepping = recipe_of(reload).or_else(|| recipe_of(document.verify.as_deref()?));
     let recipe = stepping.or(used.filter(|used| units.iter().any(|unit| unit.trim_end_matches(".service") == *used)))?;
     // The proof of units applies to all services.
-    (has_proof(recipe) && recipe != Proof::OF_UNITS).then(|| recipe.to_owned())
+    agent_recipes::prover(recipe).filter(|prover| *prover != Prover::Units)
 }

@@ -338,10 +338,13 @@ fn unverified_containers<'p>(failure: &Failure, tried: &'p Services, restored: &
 mod tests {
     use super::*;
     use crate::refusal::failed_step;
+    use crate::{RecipeProperties, ServiceRecipe};
 
     #[test]
     fn only_first_installations_leave_containers_unverified() {
-        let forum = Service { name: "forum".into(), reloading_recipe: Some("quadlet".into()), ..Service::default() };
+        let properties = RecipeProperties { runs_containers: true, ..RecipeProperties::default() };
+        let recipe = ServiceRecipe { name: "containers".into(), properties };
+        let forum = Service { name: "forum".into(), reloading_recipe: Some(recipe), ..Service::default() };
         let idle = Services::new(vec![Arc::new(Service { is_idle: true, ..forum.clone() })]);
         let tried = Services::new(vec![Arc::new(forum)]);
         let failure = Failure::of_commands(String::new(), vec![failed_step("forum", "verify", String::new())]);

@@ -44,7 +44,7 @@ pub(super) fn fetch(cx: &mut Context<'_>) -> Vec<Step> {
     let mut steps = Vec::new();
     for service in with_files(cx).into_iter().filter(|_| cx.memory.settings.reloads) {
         if let Some(recipe) = service.reloading_recipe.clone().filter(|_| service.runs_containers()) {
-            let step = command(cx, &service, CommandKind::Fetch(recipe));
+            let step = command(cx, &service, CommandKind::Fetch(recipe.name));
             steps.push(step.then(move |cx, ran| judge_fetch(cx, &service.name, ran)));
         }
     }

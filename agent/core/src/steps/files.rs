@@ -78,7 +78,7 @@ pub(super) fn layers(cx: &Context<'_>) -> Layers {
         undone.services.insert(name.clone());
     }
     for service in run.from.services().iter().filter(|one| one.runs_containers() && units::is_retired(cx, &one.name)) {
-        undone.retired_quadlets.insert(service.name.clone());
+        undone.retired_containers.insert(service.name.clone());
     }
     let is_untouched = |runs: &Heads| match course {
         // A service that is held at the target's revisions has failed with the machine's own declaration.
@@ -157,7 +157,7 @@ pub(super) fn begin(cx: &mut Context<'_>) -> Vec<Step> {
     let mut steps = Vec::new();
     for service in &cx.run.affected {
         for unit in &service.reloaded_units {
-            steps.extend(units::for_firewall(&service.name, unit, FirewallWork::NoteDeclared));
+            steps.extend(units::for_firewall(cx, &service.name, unit, FirewallWork::NoteDeclared));
         }
     }
     steps.extend(cx.run.difference.forgotten.iter().cloned().map(note_abandoned));

@@ -155,10 +155,9 @@ fn start_and_reload(cx: &mut Context<'_>, service: &Arc<Service>) -> Vec<Step> {
     steps
 }
 
-/// Whether `reload` is a plain `systemctl VERB UNIT…` of units that restart anyway. Any other command may do more.
+/// Whether `reload` only passes a verb to systemd, for units that restart anyway. Any other command may do more.
 fn is_reloaded_by_restart(service: &Service, restarted: &[String]) -> bool {
-    let [_, _, units @ ..] = service.reload.as_slice() else { return false };
-    !units.is_empty() && units == service.reloaded_units && units.iter().all(|unit| restarted.contains(unit))
+    service.plain_verb().is_some() && service.reloaded_units.iter().all(|unit| restarted.contains(unit))
 }
 
 /// Whether the present update has run the `reload` of a service, and has left none of its units alone.

@@ -11,7 +11,7 @@ use super::checks::with_files;
 use super::loading::{command, fail_step, loading, undoes};
 use super::{Context, Step};
 use crate::refusal::warning_step;
-use crate::work::commands::{CommandKind, Proof, Ran};
+use crate::work::commands::{CommandKind, Proof, Prover, Ran};
 use crate::{Cause, Discrepancy, InstallEntry, Service, Services};
 
 /// Finds what is wrong already, while the former files are in place.
@@ -68,9 +68,9 @@ fn ask_all_units(cx: &Context<'_>, service: &Arc<Service>) -> Step {
 
 fn restart_own_units(cx: &Context<'_>, service: &Arc<Service>) -> Step {
     let proof = Proof {
-        recipe: Proof::OF_UNITS.to_owned(),
+        prover: Prover::Units,
         entries: service.install.clone(),
-        shared_directory: None,
+        includes_others: false,
         units: cx.ledger.footprint.known_units(service),
     };
     let step = command(cx, service, CommandKind::Prove { proof, is_loaded: true });
@@ -134,27 +134,25 @@ pub(super) fn of_accepted(cx: &Context<'_>) -> Vec<Proof> {
     let mut proofs = Vec::new();
     let mut entries = Vec::new();
     for service in plan.running().filter(|service| service.watch.is_some()) {
-        proofs.extend(of_recipe(service).filter(|proof| proof.recipe != Proof::OF_KERNEL));
+        proofs.extend(of_recipe(service).filter(|proof| proof.prover != Prover::Kernel));
         entries.extend(service.install.iter().cloned());
     }
     proofs.push(of_units(cx, plan, entries));
-    proofs.push(of_program(Proof::OF_KERNEL, Vec::new()));
+    proofs.push(of_program(Prover::Kernel, Vec::new()));
     proofs
 }
 
 fn of_recipe(service: &Service) -> Option<Proof> {
-    let recipe = service.proving_recipe.as_ref()?;
-    Some(of_program(recipe, service.install.clone()))
+    Some(of_program(service.prover.clone()?, service.install.clone()))
 }
 
-fn of_program(recipe: &str, entries: Vec<InstallEntry>) -> Proof {
-    let shared_directory = (recipe == Proof::OF_KERNEL).then_some("/etc/sysctl.d");
-    Proof { recipe: recipe.to_owned(), entries, shared_directory, units: BTreeSet::new() }
+fn of_program(prover: Prover, entries: Vec<InstallEntry>) -> Proof {
+    Proof { prover, entries, includes_others: true, units: BTreeSet::new() }
 }
 
 fn of_units(cx: &Context<'_>, plan: &Services, entries: Vec<InstallEntry>) -> Proof {
     let units = plan.running().flat_map(|service| cx.ledger.footprint.known_units(service)).collect();
-    Proof { recipe: Proof::OF_UNITS.to_owned(), entries, shared_directory: Some("/etc/systemd/system"), units }
+    Proof { prover: Prover::Units, entries, includes_others: true, units }
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use crate::refusal::warning_step;
 use crate::services::is_same_unit;
 use crate::transition::Course;
 use crate::work::files::FileWork;
-use crate::work::units::{AffectedUnits, FirewallWork, UnitState, UnitWork, Verb, is_firewall, is_trigger};
+use crate::work::units::{AffectedUnits, FirewallWork, UnitState, UnitWork, Verb, is_trigger};
 use crate::{Event, Service};
 
 type Leaving = BTreeMap<String, ClaimedUnit>;
@@ -31,7 +31,7 @@ pub(super) fn claim(cx: &mut Context<'_>, service: &Service) -> Vec<Step> {
     vec![Step::of(&service.name, UnitWork::Show(units)).then(move |cx, units: Vec<UnitState>| {
         takeover::warn(cx, &name, &units);
         // Stopping a firewall would remove the rules of all programs.
-        let outdated = units.iter().filter(|unit| is_upgraded && unit.is_running && !is_firewall(&unit.name));
+        let outdated = units.iter().filter(|unit| is_upgraded && unit.is_running && !is_firewall(cx, &unit.name));
         cx.run.loading.upgraded = outdated.map(|unit| unit.name.clone()).collect();
         units.into_iter().flat_map(|unit| claim_unit(cx, &name, unit)).collect()
     })]
@@ -48,7 +48,7 @@ fn claim_unit(cx: &mut Context<'_>, service: &str, unit: UnitState) -> Vec<Step>
         return Vec::new();
     }
     let claimed = ClaimedUnit { service: service.to_owned(), was_running, ..ClaimedUnit::default() };
-    let mut steps = for_firewall(service, &name, FirewallWork::Save);
+    let mut steps = for_firewall(cx, service, &name, FirewallWork::Save);
     steps.push(Step::recording(service, |footprint| drop(footprint.units.insert(name, claimed))));
     steps
 }
@@ -147,7 +147,7 @@ fn take_back(cx: &mut Context<'_>, leaving: Leaving) -> Vec<Step> {
     leaving.sort_by_key(|(name, _)| !is_trigger(name));
     for (name, ClaimedUnit { service, was_running, enables, .. }) in leaving {
         tracing::info!(service, unit = name, "the unit leaves with its service");
-        steps.extend(for_firewall(&service, &name, FirewallWork::SaveOthers));
+        steps.extend(for_firewall(cx, &service, &name, FirewallWork::SaveOthers));
         if was_running {
             cx.ledger.footprint.given_back.insert(name.clone());
         } else {
@@ -157,7 +157,7 @@ fn take_back(cx: &mut Context<'_>, leaving: Leaving) -> Vec<Step> {
         if enables {
             steps.push(Step::of(&service, UnitWork::Change(Verb::Disable, name.clone())));
         }
-        steps.extend(for_firewall(&service, &name, FirewallWork::Restore));
+        steps.extend(for_firewall(cx, &service, &name, FirewallWork::Restore));
         steps.push(Step::recording(&service, move |footprint| drop(footprint.units.remove(&name))));
     }
     steps
@@ -191,13 +191,17 @@ pub(super) fn review_given_back(cx: &mut Context<'_>) -> Vec<Step> {
 }
 
 /// Returns no step for other units than the firewall's. No failure here may keep a unit from starting or leaving.
-pub(super) fn for_firewall(service: &str, unit: &str, work: FirewallWork) -> Vec<Step> {
+pub(super) fn for_firewall(cx: &Context<'_>, service: &str, unit: &str, work: FirewallWork) -> Vec<Step> {
     let step = Step::of(service, UnitWork::Firewall(work)).on_any_answer(move |_, event| {
         if let Event::Obstacle(error) = event {
             tracing::warn!(%error, ?work, "the firewall's previous rules may not be restored");
         }
     });
-    is_firewall(unit).then_some(step).into_iter().collect()
+    is_firewall(cx, unit).then_some(step).into_iter().collect()
+}
+
+fn is_firewall(cx: &Context<'_>, unit: &str) -> bool {
+    is_same_unit(unit, &cx.memory.settings.firewall_unit)
 }
 
 /// Enables the new units of the accepted services, and forgets those of others.

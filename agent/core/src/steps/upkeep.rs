@@ -21,12 +21,15 @@ pub(super) fn begin_clean_up(cx: &mut Context<'_>) -> Vec<Step> {
 }
 
 /// Has the clean-up repeated until it succeeds.
-pub(super) fn end_clean_up(_: &mut Context<'_>) -> Vec<Step> {
+pub(super) fn end_clean_up(cx: &mut Context<'_>) -> Vec<Step> {
     let schedule = |cx: &mut Context<'_>| {
         let pause = BACKOFF.step_after(cx.memory.clean_up_retry.map(|(_, last)| last));
         cx.memory.clean_up_retry = (!cx.run.problems.is_empty()).then_some((cx.seen.now.instant + pause, pause));
     };
-    vec![Step::of("nftables", UnitWork::Firewall(FirewallWork::Finish)), Step::deciding("", schedule)]
+    vec![
+        Step::of(&cx.memory.settings.firewall_unit, UnitWork::Firewall(FirewallWork::Finish)),
+        Step::deciding("", schedule),
+    ]
 }
 
 /// Each of our daemons is enabled and started once, when its document first gives it work.
@@ -45,8 +48,8 @@ pub(super) fn serve_metrics(cx: &mut Context<'_>) -> Vec<Step> {
 pub(super) fn expect(cx: &mut Context<'_>) -> Vec<Step> {
     cx.ledger.footprint.unstopped.retain(|service| !cx.run.to.runs(service));
     let expected = if cx.memory.settings.is_managed { expected(cx) } else { Expected::default() };
-    let postfix = cx.run.to.running().find(|service| service.watches_postfix()).map(|service| service.name.clone());
-    let expected = Expected { proofs: proofs::of_accepted(cx), postfix, ..expected };
+    let spooling = cx.run.to.running().find(|service| service.spool_recipe.is_some()).cloned();
+    let expected = Expected { proofs: proofs::of_accepted(cx), spooling, ..expected };
     vec![Step::of_node(NodeWork::Expect(Box::new(expected)))]
 }
 
@@ -76,7 +79,7 @@ fn expected(cx: &Context<'_>) -> Expected {
         created: created_paths(cx),
         releases: plan.running().flat_map(|service| service.prerequisites.fetch.clone()).collect(),
         proofs: Vec::new(),
-        postfix: None,
+        spooling: None,
     }
 }
 

@@ -71,20 +71,23 @@ pub enum CommandKind {
 /// The question to a program whether some installed files are in effect.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Proof {
-    pub recipe: String,
+    pub prover: Prover,
     /// Those that have installed the files.
     pub entries: Vec<InstallEntry>,
-    /// The files that other services have installed there count too.
-    pub shared_directory: Option<&'static str>,
+    /// The files that other services have installed in the prover's directory count too, if it has one.
+    pub includes_others: bool,
     /// For the proof of units: those to ask about, beside the units of the files.
     pub units: BTreeSet<String>,
 }
 
-impl Proof {
-    /// The recipe that proves the units of any service.
-    pub const OF_UNITS: &str = "systemd";
-    /// The recipe that proves the kernel parameters of any service.
-    pub const OF_KERNEL: &str = "sysctl";
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Prover {
+    /// Proves the units of any service.
+    Units,
+    /// Proves the kernel parameters of any service.
+    Kernel,
+    /// This built-in recipe asks its program.
+    Recipe(String),
 }
 
 /// What the agent knows about a service's past.

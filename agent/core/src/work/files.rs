@@ -117,7 +117,7 @@ pub enum Clash {
     Unloaded,
     /// It starts a disabled service with a file of the machine.
     Started,
-    /// It replaces the password of a role of PostgreSQL. The path is that of the generated file with the new one.
+    /// It replaces the password of a database role. The path is that of the generated file with the new one.
     Password,
 }
 
@@ -186,16 +186,11 @@ pub struct Undone {
     pub is_everything: bool,
     /// The reverts take back changes after these revisions.
     pub after: Revisions,
-    /// The services of the recipe `quadlet` that the installation retires.
-    pub retired_quadlets: BTreeSet<String>,
+    /// The services with containers that the installation retires.
+    pub retired_containers: BTreeSet<String>,
 }
 
 impl Undone {
-    /// Whether the machine's former file stays among the saved ones. A quadlet cannot be disabled, so it would start again.
-    pub fn keeps_away(&self, service: &str, path: &str) -> bool {
-        self.retired_quadlets.contains(service) && [".container", ".pod", ".kube"].iter().any(|end| path.ends_with(end))
-    }
-
     pub fn covers(&self, path: &str) -> bool {
         self.is_everything || self.paths.contains(path)
     }

@@ -8,7 +8,7 @@ use config_documents::schema::downloads::Download;
 use config_documents::services::{MaintenanceCommand, Metrics};
 
 use super::commands::Proof;
-use crate::{Heads, MachinePath, Services};
+use crate::{Heads, MachinePath, Service, Services};
 
 #[derive(Debug)]
 pub enum NodeWork {
@@ -81,6 +81,6 @@ pub struct Expected {
     /// The releases that run.
     pub releases: Vec<Download>,
     pub proofs: Vec<Proof>,
-    /// The service that runs Postfix, whose spool must have space.
-    pub postfix: Option<String>,
+    /// The service whose spool must have space.
+    pub spooling: Option<Arc<Service>>,
 }

@@ -1,7 +1,5 @@
 //! Work on systemd's units, and on the tables of the firewall, whose unit affects those of other programs.
 
-use crate::services::is_same_unit;
-
 #[derive(Debug)]
 pub enum UnitWork {
     /// Answer: their states. It is empty where systemd does not answer.
@@ -72,10 +70,6 @@ pub struct UnitState {
     pub triggers: Vec<String>,
     /// The running units that systemd would stop to start it.
     pub rivals: Vec<String>,
-}
-
-pub fn is_firewall(unit: &str) -> bool {
-    is_same_unit(unit, "nftables")
 }
 
 /// Whether a unit starts another one. It has to stop before that unit, and a socket has to start before it.

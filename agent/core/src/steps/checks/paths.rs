@@ -1,4 +1,4 @@
-//! The checks that belong to paths such as `/etc/sudoers.d`, whichever service changes a file there.
+//! The checks that belong to paths of the system, whichever service changes a file there.
 //!
 //! Invariant: they only warn in a revert or a repair, and on a node that joins or becomes managed. Those files come from
 //! earlier commits.
