@@ -60,9 +60,9 @@ use crate::error::{Error, Result};
 use crate::peer;
 use crate::peer::Target;
 use crate::raft::log::LogStore;
-use crate::revision_effects::{Effects, KnownEffects};
 use crate::state::{StateError, View};
 use crate::timing::Timing;
+use crate::verdict::effects::{Effects, KnownEffects};
 
 /// A handle on the core. Clones share the core.
 #[derive(Clone)]

@@ -20,12 +20,12 @@ use crate::entry::{
 };
 use crate::error::{Error, Result};
 use crate::raft::{Entry, log_id};
-use crate::revision_effects::{Effects, KnownEffects};
+use crate::revisions::{Heads, changed_services, node_changes, reverts};
 use crate::rollout::{
-    Baseline, Heads, Outages, Work, abort, announce, assignment, changed_services, confirm, meant, next, node_changes,
-    observe, pause, record_obstacle, resume, reverts,
+    Baseline, Outages, Work, abort, announce, assignment, confirm, meant, next, observe, pause, record_obstacle, resume,
 };
 use crate::state::{State, View};
+use crate::verdict::effects::{Effects, KnownEffects};
 use crate::verdict::evidence::{AGENT, Contacts, follow_uptime};
 
 /// More steps than any event can cause.
@@ -91,7 +91,8 @@ impl Leader {
         let Some(found) = meant(&view, user, |_| true)? else { return Ok(BTreeMap::new()) };
         let (op, confirmed) = confirm(&view, found)?;
         let effects = Effects { state: &self.state, known: &self.effects };
-        effects.check_confirmable(&confirmed.revisions, &self.contacts())?;
+        let stages_of = |repo: &RepoName, revision| crate::rollout::stages(&self.state, &view, repo, revision);
+        effects.check_confirmable(&confirmed.revisions, &self.contacts(), stages_of)?;
         self.apply(vec![op], Vec::new())?;
         Ok(confirmed.revisions)
     }

@@ -37,7 +37,7 @@ pub mod pool_silence;
 pub mod raft;
 pub mod repositories;
 mod request;
-pub mod revision_effects;
+pub mod revisions;
 pub mod rollout;
 pub mod secret_key;
 pub mod secrets;

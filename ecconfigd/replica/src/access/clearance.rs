@@ -16,7 +16,7 @@ use super::review::History;
 use crate::core::Core;
 use crate::entry::{Head, NodeName, NodeRecord, RepoName, VettingRecord};
 use crate::error::{Error, Result};
-use crate::rollout::{self, Heads};
+use crate::revisions::{self, Heads};
 use crate::state::View;
 use crate::tree_files::TreeFiles;
 
@@ -58,7 +58,7 @@ struct Case<'a> {
 impl Case<'_> {
     /// The lines of the node's list on `main`, so that a running rollout need not end first.
     fn accepted(&self, newest: &Heads) -> Result<BTreeSet<String>> {
-        let files = rollout::files(self.view, &self.node.subcluster, newest)?;
+        let files = revisions::files(self.view, &self.node.subcluster, newest)?;
         let path = format!("{}/{}", self.node.name, accepted::FILE);
         if self.is_unapproved(&files, &path) {
             return Ok(BTreeSet::new());
@@ -68,7 +68,7 @@ impl Case<'_> {
     }
 
     fn unreviewed(&self, systems: &[String]) -> Result<Vec<UnreviewedFile>> {
-        let mut files = rollout::files(self.view, &self.node.subcluster, self.heads)?;
+        let mut files = revisions::files(self.view, &self.node.subcluster, self.heads)?;
         let found = self.paths(&files, systems).map_err(|error| match error {
             ConfError::Files(error) => Error::internal(error),
             invalid => Error::Invalid(invalid.to_string()),

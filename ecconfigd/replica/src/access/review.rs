@@ -17,7 +17,7 @@ use repos::Oid;
 use crate::core::Core;
 use crate::entry::{Head, NodeName, NodeRecord, RepoName, RevisionRecord, VettingRecord};
 use crate::error::{Error, Result};
-use crate::rollout::{self, Heads};
+use crate::revisions::{self, Heads};
 use crate::state::{Action, State, View};
 use crate::tree_files::{LazyFiles, in_repository, in_working_copy};
 
@@ -149,7 +149,7 @@ impl Core {
 }
 
 fn controlled_files(view: &View, subcluster: &RepoName) -> Result<BTreeSet<String>> {
-    let files = rollout::files(view, subcluster, &view.target_heads(subcluster))?;
+    let files = revisions::files(view, subcluster, &view.target_heads(subcluster))?;
     let nodes = view.specs(subcluster);
     let rules = PathRules::new(subcluster.as_str(), &nodes);
     let all = files.list("").map_err(Error::internal)?;
@@ -188,7 +188,7 @@ impl Review {
         if services.is_empty() {
             return Ok(());
         }
-        let files = rollout::files(view, subcluster, &view.target_heads(subcluster))?;
+        let files = revisions::files(view, subcluster, &view.target_heads(subcluster))?;
         let Ok(inputs) = Inputs::new(&files, subcluster.as_str()) else { return Ok(()) };
         for (node, service) in services {
             let note = |remarks: &mut Remarks, files: BTreeSet<String>| {
@@ -249,7 +249,7 @@ impl History {
         while first <= head.revision {
             for record in state.revisions(repo, first, head.revision.min(first + PAGE - 1))? {
                 // No person has reviewed what the cluster commits.
-                if !rollout::is_by_cluster(view, &record) {
+                if !revisions::is_by_cluster(view, &record) {
                     self.read_revision(state, view, &record)?;
                 }
                 self.read = Some(Head { revision: record.revision, commit: record.commit });
@@ -262,7 +262,7 @@ impl History {
     fn read_revision(&mut self, state: &State, view: &View, record: &RevisionRecord) -> Result<()> {
         let repo = &record.repo;
         let vetting = state.vetting(repo, record.commit)?;
-        for path in rollout::paths_of(state, view, record)? {
+        for path in revisions::paths_of(state, view, record)? {
             let file = in_working_copy(repo, &path);
             if VettingRecord::is_authoritative(repo, &path) {
                 self.read_declaration(view, record, &path, vetting.is_some())?;

@@ -25,7 +25,7 @@ use crate::core::Core;
 use crate::delegation::CommandId;
 use crate::entry::{NodeName, NodeRecord, RepoName};
 use crate::error::{Error, Result};
-use crate::rollout::{self, Heads};
+use crate::revisions::{self, Heads};
 use crate::state::MAX_AUDIT_TEXT_BYTES;
 use crate::verdict::evidence::{Contacts, NodeEvidence, parse_reports};
 
@@ -76,7 +76,7 @@ impl Runs<'_> {
         let view = self.core.view();
         let mut offers: Vec<Offer> = Vec::new();
         for ((subcluster, _), (heads, services)) in self.by_revisions(nodes, service)? {
-            let files = rollout::files(&view, &subcluster, &heads)?;
+            let files = revisions::files(&view, &subcluster, &heads)?;
             let catalog = Catalog::new(&files);
             for (node, service) in services {
                 let unknown = |error| Error::NotPossible(format!("the commands of {} are unknown: {error}", node.name));
@@ -147,7 +147,7 @@ impl Runs<'_> {
             let agent = NodeEvidence::new(&node.name, &reports, &Contacts::default(), Timestamp::now());
             for service in services {
                 // A service without revisions was never installed.
-                let Some(heads) = rollout::heads_of(node, agent.runs_of(&service)) else { continue };
+                let Some(heads) = revisions::heads_of(node, agent.runs_of(&service)) else { continue };
                 let key = (node.subcluster.clone(), heads.values().map(|head| head.revision).collect());
                 found.entry(key).or_insert_with(|| (heads, Vec::new())).1.push((&**node, service));
             }

@@ -17,7 +17,7 @@ use crate::core::Core;
 use crate::delegation::CommandId;
 use crate::entry::{ChangeSet, Head, NodeName, NodeRecord, Op, Outcome, PackSource, RefUpdate, RepoName, RepoUpdate};
 use crate::error::{Error, Result};
-use crate::rollout::{self, Heads};
+use crate::revisions::{self, Heads};
 use crate::state::State;
 
 /// The references of trial runs. Clients cannot push to them.
@@ -110,7 +110,7 @@ impl Trials<'_> {
                 after.insert(repo.clone(), tried.get(&repo).copied().unwrap_or(newest));
                 before.insert(repo, newest);
             }
-            for (node, impact) in nodes.iter().zip(rollout::impacts(&view, &nodes, &before, &after)?) {
+            for (node, impact) in nodes.iter().zip(revisions::impacts(&view, &nodes, &before, &after)?) {
                 found.insert(node.name.to_string(), impact.overridden.into_values().collect());
             }
         }

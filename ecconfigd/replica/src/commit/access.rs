@@ -22,7 +22,7 @@ use super::verdict::Recorder;
 use crate::actor::Actor;
 use crate::entry::RepoName;
 use crate::error::{Error, Result};
-use crate::rollout;
+use crate::revisions;
 use crate::state::{Action, Grant, Permissions, RepoView, State, refusal};
 use crate::tree_files::in_repository;
 
@@ -124,7 +124,7 @@ impl BatchBuilder {
         }
         let known = self.view.repos.get(repo).ok_or_else(|| Error::no_repo(repo))?;
         let reader = known.store.reader().map_err(Error::internal)?;
-        let tree_at = |revision| rollout::tree_at(&self.state, &reader, repo, revision);
+        let tree_at = |revision| revisions::tree_at(&self.state, &reader, repo, revision);
         let (before, tree) = (tree_at(revision - 1)?, tree_at(revision)?);
         let changes = reader.changes(Some(before), tree).map_err(Error::internal)?;
         // The client has named no file, so a refusal must not do so either.

@@ -27,7 +27,7 @@ use crate::entry::{
 };
 use crate::error::{Error, Result};
 use crate::state::{State, View};
-use crate::{cluster_toml, merge, rollout};
+use crate::{cluster_toml, merge, revisions, rollout};
 
 /// A repository to create, with the files of its first commit.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -178,7 +178,7 @@ impl BatchBuilder {
             return self.deploy(request, deployment, key, verdict);
         }
         // Commits may have overtaken a revert since the leader judged it. After a conflict, the leader decides again.
-        if request.author.is_cluster() && rollout::is_revert(&request.message) {
+        if request.author.is_cluster() && revisions::is_revert(&request.message) {
             if self.pending.values().any(|pending| !pending.tips.is_empty()) {
                 return Ok(Decision::Deferred);
             }

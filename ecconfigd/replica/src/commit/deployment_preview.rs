@@ -19,7 +19,7 @@ use crate::entry::{ActorRecord, Author, RepoName};
 use crate::error::{Error, Result};
 use crate::request::{Deployment, Purpose};
 use crate::state::State;
-use crate::{rollout, source};
+use crate::{revisions, rollout, source};
 
 const INCLUDES_GLOBAL: &str = "the commit also changes global, and this preview assumes that global is deployed first";
 
@@ -116,7 +116,7 @@ impl BatchBuilder {
         }
         let state = self.state.clone();
         let view = self.view.clone();
-        rollout::would_undo(&state, &view, &mut self.pending_repo(repo)?.draft, repo, candidate.head)
+        revisions::would_undo(&state, &view, &mut self.pending_repo(repo)?.draft, repo, candidate.head)
     }
 
     /// Returns the present and the deployed tree of `global`, if they differ in more than what the cluster owns.

@@ -10,7 +10,7 @@ use super::build::BatchBuilder;
 use super::verdict::Recorder;
 use crate::entry::RepoName;
 use crate::error::{Error, Result};
-use crate::rollout;
+use crate::revisions;
 use crate::tree_files::{LazyFiles, TreeFiles};
 
 /// The most paths in a revision record, …
@@ -119,7 +119,7 @@ fn was_accepted(
     let proposed_id = id_in(change.tree)?;
     let newest = builder.view.head(name).map_or(0, |head| head.revision);
     for revision in (newest.saturating_sub(SEARCHED_REVISIONS) + 1..=newest).rev() {
-        if id_in(rollout::tree_at(&builder.state, change.reader, name, revision)?)? == proposed_id {
+        if id_in(revisions::tree_at(&builder.state, change.reader, name, revision)?)? == proposed_id {
             return Ok(true);
         }
     }

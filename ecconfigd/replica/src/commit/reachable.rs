@@ -8,7 +8,7 @@ use super::build::BatchBuilder;
 use super::gate_check::Proposed;
 use crate::entry::RepoName;
 use crate::error::{Error, Result};
-use crate::rollout;
+use crate::revisions;
 use crate::tree_files::in_working_copy;
 
 /// Up to this many open revisions, every combination of their reverts is judged.
@@ -40,9 +40,9 @@ impl Scratch {
         let (state, view) = (&builder.state, &builder.view);
         let known = view.repos.get(repo).ok_or_else(|| Error::no_repo(repo))?;
         let mut draft = Draft::new(&known.store).map_err(Error::internal)?;
-        let tree_at = |revision| rollout::tree_at(state, &draft, repo, revision);
+        let tree_at = |revision| revisions::tree_at(state, &draft, repo, revision);
         let mut open = BTreeMap::new();
-        for revision in rollout::revertible(state, view, subcluster, repo)? {
+        for revision in revisions::revertible(state, view, subcluster, repo)? {
             open.insert(revision, (tree_at(revision)?, tree_at(revision - 1)?));
         }
         let head = tree_at(known.record.head.revision)?;
@@ -69,7 +69,7 @@ impl Scratch {
         let [mut before, mut after] = self.trees;
         for (_, revision) in reverted.iter().rev().filter(|(repo, _)| *repo == self.repo) {
             let (with, without) = self.open[revision];
-            let mut undo = |tree| rollout::undo(&mut self.draft, &self.repo, tree, (with, without));
+            let mut undo = |tree| revisions::undo(&mut self.draft, &self.repo, tree, (with, without));
             let Ok(tree) = undo(after)? else { return Ok(None) };
             // The change that ends a conflict answers for everything that was committed behind it.
             (before, after) = (undo(before)?.unwrap_or(without), tree);
@@ -86,7 +86,7 @@ impl Scratch {
 
 /// Applies changes whose contents only `reader` has.
 fn copy(draft: &mut Draft, reader: &Reader, tree: Oid, changes: &[Change]) -> Result<Oid> {
-    draft.apply(tree, &rollout::with_contents(reader, changes)?).map_err(Error::internal)
+    draft.apply(tree, &revisions::with_contents(reader, changes)?).map_err(Error::internal)
 }
 
 /// The sets of revisions whose reverts are judged. `None` if too many revisions are unconfirmed.

@@ -11,7 +11,7 @@ use repos::{Change, Oid};
 
 use super::build::BatchBuilder;
 use crate::entry::{DiagnosisChange, Op, RepoName, VettingRecord};
-use crate::rollout;
+use crate::revisions;
 use crate::tree_files::{LazyFiles, in_working_copy};
 
 /// Paths with `control` that a record names. Further ones count as changed without it.
@@ -61,7 +61,7 @@ impl BatchBuilder {
 
     /// Adds to each layer the templates in the `services.toml` of its managed nodes. What cannot be read stays unjudged.
     fn add_templates(&self, subcluster: &RepoName, by_layer: &mut BTreeMap<String, BTreeSet<u64>>) {
-        let Ok(files) = rollout::files(&self.view, subcluster, &self.view.target_heads(subcluster)) else { return };
+        let Ok(files) = revisions::files(&self.view, subcluster, &self.view.target_heads(subcluster)) else { return };
         let catalog = Catalog::new(&files);
         for node in self.view.specs(subcluster).iter().filter(|node| node.declarations.systems.is_some()) {
             let Ok(layers) = catalog.layers(&node.name) else { continue };

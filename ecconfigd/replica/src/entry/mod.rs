@@ -48,8 +48,8 @@ pub use invitations::{INVITATION_LETTER, InvitationChange, InvitationRecord};
 pub use join_tokens::{JoinTokenChange, JoinTokenTerms};
 pub use maintenance::MaintenanceRecord;
 pub use model::{
-    Author, CertificateRecord, Head, MemberRecord, NodeKind, NodeRecord, NodeTokenRecord, RepoRecord, ReportRecord,
-    RevisionRecord, Role, TargetRecord, TokenRecord, UserRecord, rfc3339,
+    AGENT, Author, CertificateRecord, Head, MemberRecord, NodeKind, NodeRecord, NodeTokenRecord, RepoRecord,
+    ReportRecord, RevisionRecord, Role, TargetRecord, TokenRecord, UserRecord, rfc3339,
 };
 pub use moment::Moment;
 pub use names::{BadName, NodeName, RepoName};

@@ -260,6 +260,9 @@ impl CertificateRecord {
     pub(crate) const ENDED_WITH_CA: u64 = 0;
 }
 
+/// The program whose reports and connections count.
+pub const AGENT: &str = "agent";
+
 /// The newest report of a program on a node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReportRecord {

@@ -21,6 +21,13 @@ pub struct RolloutRecord {
     pub newest: Option<Rollout>,
 }
 
+impl RolloutRecord {
+    /// The rollout that has not ended. It may be paused.
+    pub(crate) fn running(&self) -> Option<&Rollout> {
+        self.newest.as_ref().filter(|rollout| rollout.is_running())
+    }
+}
+
 /// New revisions on their way through the rings of a subcluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rollout {
@@ -93,6 +100,11 @@ impl Rollout {
     pub fn ring_of(&self, node: &NodeName) -> usize {
         let named = self.rings.iter().position(|ring| ring.nodes.binary_search(node).is_ok());
         named.unwrap_or(self.rings.len() - 1)
+    }
+
+    /// Whether a node had failed when its ring began.
+    pub(crate) fn was_failing(&self, node: &NodeName) -> bool {
+        self.rings[self.ring_of(node)].failing.binary_search(node).is_ok()
     }
 
     pub fn active(&self) -> usize {

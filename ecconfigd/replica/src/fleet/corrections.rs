@@ -15,7 +15,8 @@ use jiff::Timestamp;
 use crate::core::Core;
 use crate::entry::{NodeName, NodeRecord, ReportRecord};
 use crate::error::{Error, Result};
-use crate::rollout::{self, Heads};
+use crate::revisions::{self, Heads};
+use crate::rollout;
 use crate::verdict::evidence::{Contacts, NodeEvidence, follow_uptime};
 
 /// Revisions as a report names them.
@@ -68,7 +69,7 @@ impl Core {
         // A server that lags would not know the revisions.
         self.catch_up().await?;
         let node = self.nodes().get(node)?;
-        let Some(next) = rollout::heads_of(&node, next) else { return Ok(()) };
+        let Some(next) = revisions::heads_of(&node, next) else { return Ok(()) };
         let core = self.clone();
         let find = move || -> Result<Option<ReportRecord>> {
             let compare = |before: &Heads, after: &Heads| core.effects().changed_services(&node, before, after);

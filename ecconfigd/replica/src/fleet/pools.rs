@@ -24,7 +24,7 @@ use crate::entry::{
 };
 use crate::error::{Error, Result};
 use crate::pool_silence::{self, Outage};
-use crate::rollout::{self, Heads};
+use crate::revisions::{self, Heads};
 use crate::state::View;
 use crate::verdict::evidence::{Contacts, SILENT_AFTER};
 
@@ -169,7 +169,7 @@ impl Pools<'_> {
                 continue;
             }
             let records = self.core.replicated().state().revisions(repo, first, head.revision)?;
-            if records.iter().any(|record| !rollout::is_by_cluster(&view, record)) {
+            if records.iter().any(|record| !revisions::is_by_cluster(&view, record)) {
                 return Ok(true);
             }
         }
@@ -269,7 +269,7 @@ impl Pools<'_> {
 
     /// Reads a file of a subcluster's working copy. Blocks.
     fn read(self, subcluster: &RepoName, heads: &Heads, path: &str) -> Option<Vec<u8>> {
-        rollout::files(&self.core.view(), subcluster, heads).ok()?.read(path).ok()?
+        revisions::files(&self.core.view(), subcluster, heads).ok()?.read(path).ok()?
     }
 }
 

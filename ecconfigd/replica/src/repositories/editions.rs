@@ -8,7 +8,7 @@ use config_plan::editions::{Corrections, corrections};
 use crate::core::Core;
 use crate::entry::RepoName;
 use crate::error::Result;
-use crate::rollout;
+use crate::revisions;
 
 impl Core {
     /// Blocks. A subcluster without plans is left out, since it has a finding of its own.
@@ -16,7 +16,7 @@ impl Core {
         let view = self.view();
         let mut found = BTreeMap::new();
         for subcluster in view.targets.keys() {
-            let files = rollout::files(&view, subcluster, &view.target_heads(subcluster))?;
+            let files = revisions::files(&view, subcluster, &view.target_heads(subcluster))?;
             if let Ok(corrections) = corrections(&files, &view.specs(subcluster), deadline) {
                 found.insert(subcluster.clone(), corrections);
             }

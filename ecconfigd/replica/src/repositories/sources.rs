@@ -9,9 +9,9 @@ use crate::commit::{CommitRequest, Propose as _, RepoChange, TriedDeployment, tr
 use crate::core::Core;
 use crate::entry::{Op, RepoName, SourceChange, SourceRecord};
 use crate::error::{Error, Result};
-use crate::revision_effects::{Judged, Scope};
 use crate::source::{History, Standing, unconfirmed_revisions};
 use crate::state::{Action, View};
+use crate::verdict::effects::{Judged, Scope};
 use crate::verdict::evidence::{Contacts, NodeEvidence};
 
 #[derive(Clone, Copy)]

@@ -4,8 +4,8 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use config_documents::Files;
-use config_plan::{Change, Impact};
+use config_documents::{DocumentKind, Files};
+use config_plan::{Change, Impact, NodeSpec};
 use ec_wire::Revert;
 use ec_wire::changes::{ChangesRequest, CommitEffect, CommitPart, NodeChanges, UndoneSpan};
 use repos::Oid;
@@ -13,7 +13,7 @@ use repos::Oid;
 use super::history::{is_by_cluster, reverted_by};
 use super::trees::{self, Heads, heads_of};
 use super::undoing::{self, has_all_paths};
-use crate::entry::{Head, NodeName, NodeRecord, RepoName, RevisionRecord};
+use crate::entry::{Head, NodeName, NodeRecord, Phase, RepoName, RevisionRecord};
 use crate::error::{Error, Result};
 use crate::state::{State, View};
 
@@ -67,7 +67,7 @@ pub(crate) fn impacts(view: &View, nodes: &[&NodeRecord], from: &Heads, to: &Hea
 }
 
 /// Like [`changed_services`], for several nodes. A reader of the working copy changes with it, so the working copy is named too.
-pub(super) fn changed_with_working_copy(
+pub(crate) fn changed_with_working_copy(
     view: &View,
     subcluster: &RepoName,
     nodes: &[&NodeRecord],
@@ -81,7 +81,7 @@ pub(super) fn changed_with_working_copy(
 }
 
 /// The same for two trees that differ at these paths.
-pub(super) fn on_nodes(
+pub(crate) fn on_nodes(
     view: &View,
     nodes: &[&NodeRecord],
     before: &dyn Files,
@@ -114,26 +114,26 @@ pub(crate) fn commit_effects(
 }
 
 /// A commit as a step between two targets.
-pub(super) struct Commit {
-    pub(super) parts: Vec<CommitPart>,
-    pub(super) before: Heads,
-    pub(super) after: Heads,
+pub(crate) struct Commit {
+    pub(crate) parts: Vec<CommitPart>,
+    pub(crate) before: Heads,
+    pub(crate) after: Heads,
 }
 
 impl Commit {
     /// Whether it is a revert of listed commits, or such a revert has undone it.
-    pub(super) fn is_cancelled(&self) -> bool {
+    pub(crate) fn is_cancelled(&self) -> bool {
         self.parts.iter().all(|part| part.undone.is_some())
     }
 
-    pub(super) fn revisions(&self) -> impl Iterator<Item = (RepoName, u64)> {
+    pub(crate) fn revisions(&self) -> impl Iterator<Item = (RepoName, u64)> {
         let moved = self.after.iter().filter(|(repo, head)| self.before.get(*repo) != Some(*head));
         moved.map(|(repo, head)| (repo.clone(), head.revision))
     }
 }
 
 /// Like [`commit_effects`], without comparing any plan.
-pub(super) fn commits(state: &State, view: &View, from: &Heads, to: &Heads) -> Result<Option<Vec<Commit>>> {
+pub(crate) fn commits(state: &State, view: &View, from: &Heads, to: &Heads) -> Result<Option<Vec<Commit>>> {
     let mut queues = Vec::new();
     let mut undone = BTreeMap::new();
     for (repo, last) in to {
@@ -196,7 +196,7 @@ fn next_commit(state: &State, queues: &mut [VecDeque<RevisionRecord>]) -> Result
 }
 
 /// Finds the reverts that undo only revisions among these, and returns the span of each revision involved.
-pub(super) fn undone_spans(
+pub(crate) fn undone_spans(
     state: &State,
     view: &View,
     records: &[RevisionRecord],
@@ -223,4 +223,67 @@ pub(super) fn undone_spans(
         spans.extend(undone.into_iter().chain([revert]).map(|one| (one.revision, span)));
     }
     Ok(spans)
+}
+
+/// Returns the oldest revision that a revert undoes, if both wait behind a pause. No target has that revision, so the revert
+/// needs no rollout. Blocks.
+pub(crate) fn undone_during_pause(
+    state: &State,
+    view: &View,
+    subcluster: &RepoName,
+    repo: &RepoName,
+    revert: u64,
+) -> Result<Option<u64>> {
+    let furthest = match view.rollouts.get(subcluster).and_then(|record| record.running()) {
+        Some(rollout) if matches!(rollout.phase, Phase::Paused { .. }) => Some(&rollout.target),
+        Some(_) => None,
+        None => view.carried_pause(subcluster).and(view.targets.get(subcluster)).map(|usual| &usual.record),
+    };
+    let head = furthest.and_then(|target| target.repos.get(repo));
+    let Some(head) = head.filter(|head| head.revision < revert) else { return Ok(None) };
+    // A deployment stands for its whole tree, of which other changes may still wait.
+    if state.newest_deployment(repo)?.is_some() {
+        return Ok(None);
+    }
+    let spans = undone_spans(state, view, &state.revisions(repo, head.revision + 1, revert)?)?;
+    Ok(spans.get(&revert).map(|span| span.first))
+}
+
+/// Whether a service or a daemon on some node uses what differs between two targets, or may do so. It ends
+/// at the first one. Blocks.
+pub(crate) fn is_used(view: &View, name: &RepoName, from: &Heads, to: &Heads) -> Result<bool> {
+    let changed = trees::changed_paths(view, from, to)?;
+    if changed.is_empty() || changed.iter().any(|path| is_for_the_cluster(path)) {
+        return Ok(true);
+    }
+    let (before, after) = (trees::files(view, name, from)?, trees::files(view, name, to)?);
+    let Ok(change) = Change::new(&before, &after, &changed) else { return Ok(true) };
+    for (_, spec) in candidates(view, name) {
+        if !change.diff(&spec).is_ok_and(|diff| diff.changed_services().is_empty()) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// The nodes of a subcluster that can be affected, with the services whose names their agents report.
+pub(crate) fn candidates<'v>(view: &'v View, name: &RepoName) -> Vec<(&'v NodeName, NodeSpec)> {
+    let mut found = Vec::new();
+    for record in view.nodes.values().filter(|record| record.subcluster == *name) {
+        let mut spec = view.spec(record);
+        if spec.declarations.systems.is_none() {
+            spec = spec.with_only(spec.declarations.named().cloned().collect());
+        }
+        if !spec.declarations.is_empty() {
+            found.push((&record.name, spec));
+        }
+    }
+    found
+}
+
+/// Whether servers or daemons read this path of a working copy: a document, a list of cidr, or a file such as
+/// `.rollout.toml`.
+fn is_for_the_cluster(path: &str) -> bool {
+    let name = path.split_once('/').map_or(path, |(_, name)| name);
+    DocumentKind::of_file_name(name).is_some() || name.starts_with("cidr/") || name.starts_with('.')
 }

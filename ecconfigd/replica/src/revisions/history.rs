@@ -23,10 +23,10 @@ pub fn was_unconfirmed(stop: &Stop) -> bool {
 
 /// Revisions of a repository, the last one included.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Reverted {
-    pub(super) repo: RepoName,
-    pub(super) after: u64,
-    pub(super) upto: u64,
+pub(crate) struct Reverted {
+    pub(crate) repo: RepoName,
+    pub(crate) after: u64,
+    pub(crate) upto: u64,
 }
 
 impl fmt::Display for Reverted {
@@ -36,7 +36,7 @@ impl fmt::Display for Reverted {
 }
 
 impl Reverted {
-    pub(super) fn contains(&self, revision: u64) -> bool {
+    pub(crate) fn contains(&self, revision: u64) -> bool {
         self.after < revision && revision <= self.upto
     }
 
@@ -53,7 +53,7 @@ pub(crate) fn is_by_cluster(view: &View, record: &RevisionRecord) -> bool {
 }
 
 /// Whether a revision is a person's change that no commit up to `upto` has reverted.
-pub(super) fn counts_at(
+pub(crate) fn counts_at(
     state: &State,
     view: &View,
     repo: &RepoName,
@@ -67,7 +67,7 @@ pub(super) fn counts_at(
 }
 
 /// What a commit of the cluster reverts in its own repository, if anything.
-pub(super) fn reverted_by(record: &RevisionRecord) -> Option<Reverted> {
+pub(crate) fn reverted_by(record: &RevisionRecord) -> Option<Reverted> {
     record.message.lines().filter_map(Reverted::parse).find(|reverted| reverted.repo == record.repo)
 }
 
@@ -77,12 +77,12 @@ pub(crate) fn is_revert(message: &str) -> bool {
 }
 
 /// What the cluster's commit with this message reverts, by repository.
-pub(super) fn reverted_ranges(message: &str) -> BTreeMap<RepoName, (u64, u64)> {
+pub(crate) fn reverted_ranges(message: &str) -> BTreeMap<RepoName, (u64, u64)> {
     message.lines().filter_map(Reverted::parse).map(|range| (range.repo, (range.after, range.upto))).collect()
 }
 
 /// The revision after which a commit of the cluster reverts changes, if it is a revert.
-pub(super) fn reverted_after(record: &RevisionRecord) -> Option<u64> {
+pub(crate) fn reverted_after(record: &RevisionRecord) -> Option<u64> {
     reverted_by(record).map(|reverted| reverted.after)
 }
 
@@ -123,7 +123,7 @@ pub(crate) fn stops(state: &State, view: &View, repo: &RepoName) -> Result<Vec<S
 
 /// The revisions after `after` up to `upto` that people have made and the cluster has not reverted, oldest first.
 /// Blocks.
-pub(super) fn open_changes(
+pub(crate) fn open_changes(
     state: &State,
     view: &View,
     repo: &RepoName,
@@ -146,7 +146,7 @@ pub(super) fn open_changes(
 }
 
 /// Why the cluster has reverted a revision; `None` if it has not. Blocks.
-pub(super) fn why_reverted(
+pub(crate) fn why_reverted(
     state: &State,
     view: &View,
     repo: &RepoName,
@@ -167,7 +167,7 @@ pub(super) fn why_reverted(
 }
 
 /// The paragraph between a revert's title and its trailers, without the words before the reason of a rollout.
-pub(super) fn reason_in(message: &str) -> &str {
+pub(crate) fn reason_in(message: &str) -> &str {
     let paragraph = message.split("\n\n").nth(1).unwrap_or_default().trim();
     match RevertReason::of(paragraph) {
         RevertReason::RolloutStopped { why, .. } => why,
@@ -176,7 +176,7 @@ pub(super) fn reason_in(message: &str) -> &str {
 }
 
 /// The other parts of commits to several repositories: revisions of repositories that `changes` lack. Blocks.
-pub(super) fn other_parts(state: &State, changes: &[RevisionRecord]) -> Result<BTreeSet<(RepoName, u64)>, StateError> {
+pub(crate) fn other_parts(state: &State, changes: &[RevisionRecord]) -> Result<BTreeSet<(RepoName, u64)>, StateError> {
     let known: BTreeSet<&RepoName> = changes.iter().map(|change| &change.repo).collect();
     let mut others = BTreeSet::new();
     for change in changes {

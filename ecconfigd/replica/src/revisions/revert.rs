@@ -18,10 +18,10 @@ use crate::state::{State, View};
 use crate::tree_files::in_working_copy;
 
 /// The largest file that a revert restores; what is in a repository has passed the gate's limit.
-pub(super) const MAX_FILE_BYTES: u64 = 1 << 30;
+pub(crate) const MAX_FILE_BYTES: u64 = 1 << 30;
 
 #[derive(Debug)]
-pub(super) enum Prepared {
+pub(crate) enum Prepared {
     /// There is nothing to revert any more.
     Done,
     Commit(CommitRequest),
@@ -30,7 +30,7 @@ pub(super) enum Prepared {
 }
 
 /// Blocks.
-pub(super) fn prepare(state: &State, view: &View, revert: &RevertRecord) -> Result<Prepared> {
+pub(crate) fn prepare(state: &State, view: &View, revert: &RevertRecord) -> Result<Prepared> {
     let (mut repos, mut trailers, mut titles) = (BTreeMap::new(), Vec::new(), Vec::new());
     let mut authors = Vec::new();
     for (repo, (after, upto)) in &revert.ranges {
@@ -74,7 +74,7 @@ pub(crate) fn can_revert(state: &State, view: &View, repo: &RepoName, revision: 
 }
 
 /// The changes that revert these revisions, oldest first, on the repository's head.
-pub(super) fn reverted(
+pub(crate) fn reverted(
     state: &State,
     view: &View,
     repo: &RepoName,
@@ -85,7 +85,7 @@ pub(super) fn reverted(
 }
 
 /// The same on any later revision.
-pub(super) fn reverted_on(
+pub(crate) fn reverted_on(
     state: &State,
     view: &View,
     repo: &RepoName,
@@ -110,7 +110,7 @@ pub(super) fn reverted_on(
 
 /// Returns the files in which a later revision has lines again that `record` had replaced. Those are the files that
 /// change if `record` is applied once more. Returns none if that conflicts.
-pub(super) fn restored_paths(
+pub(crate) fn restored_paths(
     state: &State,
     view: &View,
     record: &RevisionRecord,
@@ -175,7 +175,7 @@ pub(crate) fn with_contents(reader: &Reader, changes: &[Change]) -> Result<Vec<T
 }
 
 /// Returns the files that these changes write, and all paths that they write or delete, as in a working copy.
-pub(super) fn in_memory<'a>(
+pub(crate) fn in_memory<'a>(
     changes: impl Iterator<Item = (&'a RepoName, &'a RepoChange)>,
 ) -> (MemoryFiles, Vec<String>) {
     let mut written = MemoryFiles::default();

@@ -9,7 +9,6 @@ use config_documents::schema::rollout_policy::{self, RolloutPolicy};
 use config_documents::{DocumentKind, Files as _, MemoryFiles, Mounted, conf};
 use repos::{Change, Oid, Reader, RepoPath};
 
-use super::plan::Traits;
 use crate::entry::{Head, NodeName, NodeRecord, RepoName, RevisionRecord};
 use crate::error::{Error, Result};
 use crate::state::{State, View};
@@ -17,6 +16,13 @@ use crate::tree_files::{TreeFiles, in_working_copy};
 
 /// The revisions of a target.
 pub(crate) type Heads = BTreeMap<RepoName, Head>;
+
+/// What `cluster.toml` says about a node.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Traits {
+    pub(crate) labels: BTreeSet<String>,
+    pub(crate) groups: Vec<String>,
+}
 
 /// The files of a subcluster's target, as in a working copy.
 pub(crate) fn files(view: &View, name: &RepoName, heads: &Heads) -> Result<Mounted<TreeFiles, TreeFiles>> {
@@ -64,12 +70,12 @@ pub(crate) fn heads_of(node: &NodeRecord, named: &BTreeMap<String, ec_wire::Head
 }
 
 /// The policy of a subcluster at these revisions, if it has rings.
-pub(super) fn policy_at(view: &View, name: &RepoName, heads: &Heads) -> Result<Option<RolloutPolicy>> {
+pub(crate) fn policy_at(view: &View, name: &RepoName, heads: &Heads) -> Result<Option<RolloutPolicy>> {
     Ok(policy_file_at(view, name, heads)?.filter(|policy| !policy.rings.is_empty()))
 }
 
 /// A file that cannot be read is from before the gate checked it, and has never had an effect.
-pub(super) fn policy_file_at(view: &View, name: &RepoName, heads: &Heads) -> Result<Option<RolloutPolicy>> {
+pub(crate) fn policy_file_at(view: &View, name: &RepoName, heads: &Heads) -> Result<Option<RolloutPolicy>> {
     let Some(head) = heads.get(name) else { return Ok(None) };
     let reader = reader(view, name)?;
     let path = RepoPath::new(rollout_policy::FILE).expect("the name of a file is a path");
@@ -84,7 +90,7 @@ pub(super) fn policy_file_at(view: &View, name: &RepoName, heads: &Heads) -> Res
 }
 
 /// `cluster.toml` at a revision; without nodes if it cannot be read.
-pub(super) fn cluster_at(view: &View, heads: &Heads) -> Result<Cluster> {
+pub(crate) fn cluster_at(view: &View, heads: &Heads) -> Result<Cluster> {
     let global = RepoName::global();
     let Some(head) = heads.get(&global) else { return Ok(Cluster::default()) };
     let files = TreeFiles::of_commit(reader(view, &global)?, head.commit).map_err(Error::internal)?;
@@ -93,7 +99,7 @@ pub(super) fn cluster_at(view: &View, heads: &Heads) -> Result<Cluster> {
 }
 
 /// The nodes of a subcluster, with the labels and groups of the revision that they have.
-pub(super) fn traits(view: &View, name: &RepoName, heads: &Heads) -> Result<BTreeMap<NodeName, Traits>> {
+pub(crate) fn traits(view: &View, name: &RepoName, heads: &Heads) -> Result<BTreeMap<NodeName, Traits>> {
     let cluster = cluster_at(view, heads)?;
     let traits = |node: &NodeName| match cluster.nodes.get(node.as_str()) {
         Some(known) => Traits { labels: known.labels.clone(), groups: known.groups.clone() },
@@ -107,7 +113,7 @@ pub(super) fn traits(view: &View, name: &RepoName, heads: &Heads) -> Result<BTre
 /// witness of another subcluster reads no `duravip.toml` of this one, and asks the members who they are
 /// (`duravip/src/daemon/peers/members.rs`). So it follows the rings of its own: rings across subclusters could wait for
 /// each other for ever.
-pub(super) fn changed_members(view: &View, name: &RepoName, from: &Heads, to: &Heads) -> Result<BTreeSet<NodeName>> {
+pub(crate) fn changed_members(view: &View, name: &RepoName, from: &Heads, to: &Heads) -> Result<BTreeSet<NodeName>> {
     let is_layer =
         |path: &String| path.split_once('/').is_some_and(|(_, file)| file == DocumentKind::Duravip.file_name());
     let is_changed = changed_paths(view, from, to)?.iter().any(is_layer);

@@ -19,7 +19,7 @@ use crate::merge::{Sides, resolve_variables};
 use crate::state::{State, View};
 
 /// How many revisions a revert may reach back.
-pub(super) const SEARCHED: u64 = 1000;
+pub(crate) const SEARCHED: u64 = 1000;
 /// The newest revisions of a range among which reverts are listed.
 const LISTED: u64 = 10_000;
 /// Commits of one revision that are judged.
@@ -54,7 +54,7 @@ pub(crate) fn reverts(state: &State, view: &View, repo: &RepoName, (after, upto)
 }
 
 /// Whether a commit that undoes these revisions, oldest first, is a revert. Blocks.
-pub(super) fn is_revert_of(state: &State, view: &View, repo: &RepoName, undone: &[u64]) -> Result<bool> {
+pub(crate) fn is_revert_of(state: &State, view: &View, repo: &RepoName, undone: &[u64]) -> Result<bool> {
     let Some(&oldest) = undone.first() else { return Ok(false) };
     for revision in undone {
         let Some(record) = state.revision(repo, *revision)? else { continue };
@@ -74,7 +74,7 @@ pub(super) fn is_revert_of(state: &State, view: &View, repo: &RepoName, undone: 
 }
 
 /// Why a rollout is pointless, if it is: a revision that waits behind it undoes a part of it. Blocks.
-pub(super) fn superseded(state: &State, view: &View, rollout: &Rollout) -> Result<Option<String>> {
+pub(crate) fn superseded(state: &State, view: &View, rollout: &Rollout) -> Result<Option<String>> {
     for repo in rollout.target.repos.keys() {
         if let Some((_, why)) = undone_later(state, view, repo, rollout.range(repo))?.into_iter().next() {
             return Ok(Some(why));
@@ -84,7 +84,7 @@ pub(super) fn superseded(state: &State, view: &View, rollout: &Rollout) -> Resul
 }
 
 /// Returns the revisions of a range that later ones of users undo, wholly or in part, each with a sentence. Blocks.
-pub(super) fn undone_later(
+pub(crate) fn undone_later(
     state: &State,
     view: &View,
     repo: &RepoName,
@@ -113,7 +113,7 @@ pub(super) fn undone_later(
 }
 
 /// Names the user's revert that has undone all of a revision, unless that revert was undone in turn. Blocks.
-pub(super) fn why_undone(state: &State, view: &View, repo: &RepoName, revision: u64) -> Result<Option<String>> {
+pub(crate) fn why_undone(state: &State, view: &View, repo: &RepoName, revision: u64) -> Result<Option<String>> {
     let newest = view.head(repo).map_or(0, |head| head.revision).min(revision.saturating_add(SEARCHED));
     if revision == 0 || newest <= revision {
         return Ok(None);
@@ -148,7 +148,7 @@ fn describe(revert: &RevisionRecord, undone: u64) -> String {
 }
 
 /// The revisions after `floor` that a revision undoes, oldest first; none if it is no revert. Blocks.
-pub(super) fn undone_by(state: &State, view: &View, record: &RevisionRecord, floor: u64) -> Result<Vec<u64>> {
+pub(crate) fn undone_by(state: &State, view: &View, record: &RevisionRecord, floor: u64) -> Result<Vec<u64>> {
     let earlier = state.revisions(&record.repo, floor.max(1), record.revision - 1).map_err(Error::internal)?;
     let known = view.repos.get(&record.repo).ok_or_else(|| Error::no_repo(&record.repo))?;
     let mut draft = Draft::new(&known.store).map_err(Error::internal)?;
@@ -293,12 +293,12 @@ fn has_results<'a>(
 }
 
 /// A rollback of some paths leaves the others.
-pub(super) fn has_all_paths(revert: &RevisionRecord, undone: &RevisionRecord) -> bool {
+pub(crate) fn has_all_paths(revert: &RevisionRecord, undone: &RevisionRecord) -> bool {
     let paths: BTreeSet<&String> = revert.paths.iter().collect();
     undone.paths.iter().all(|path| paths.contains(path))
 }
 
-pub(super) fn share_a_path(one: &RevisionRecord, other: &RevisionRecord) -> bool {
+pub(crate) fn share_a_path(one: &RevisionRecord, other: &RevisionRecord) -> bool {
     let paths: BTreeSet<&String> = other.paths.iter().collect();
     one.paths_truncated || other.paths_truncated || one.paths.iter().any(|path| paths.contains(path))
 }

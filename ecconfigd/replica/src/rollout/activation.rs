@@ -25,14 +25,14 @@ use config_plan::control::by_effect::{self, Effect};
 use ec_wire::text::printable;
 use repos::{Draft, Oid, Reader};
 
-use super::changes::{self, Commit};
-use super::history::{counts_at, is_by_cluster, open_changes, other_parts, reverted_by, reverted_ranges};
-use super::revert::{MAX_FILE_BYTES, reverted_on, tree_at, undo};
 use super::step::{Ranges, is_tried, set_reverts};
-use super::trees::{self, Heads};
-use super::undoing::share_a_path;
 use crate::entry::{Head, Op, RepoName, RevertRecord, RevisionRecord, VettingRecord};
 use crate::error::{Error, Result};
+use crate::revisions::changes::{self, Commit};
+use crate::revisions::history::{counts_at, is_by_cluster, open_changes, other_parts, reverted_by, reverted_ranges};
+use crate::revisions::revert::{MAX_FILE_BYTES, reverted_on, tree_at, undo};
+use crate::revisions::trees::{self, Heads};
+use crate::revisions::undoing::share_a_path;
 use crate::state::{State, View};
 use crate::tree_files::{TreeFiles, in_working_copy};
 

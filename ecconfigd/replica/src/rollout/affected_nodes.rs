@@ -16,12 +16,12 @@ use config_plan::{Change, NodeSpec};
 use ec_wire::NodeHealth;
 use ec_wire::changes::WORKING_COPY;
 
-use super::changes;
 use super::observation::{Observation, Observations};
 use super::outages::Outages;
-use super::trees::{self, Heads};
 use crate::entry::{AffectedNodesRecord, JoinedRing, NodeKind, NodeName, RepoName, Rollout};
 use crate::error::Result;
+use crate::revisions::changes::{self, candidates};
+use crate::revisions::trees::{self, Heads};
 use crate::state::{State, View};
 use crate::verdict::Outcome;
 
@@ -120,23 +120,6 @@ pub(super) fn changes_any(view: &View, name: &RepoName, rollout: &Rollout, nodes
     Ok(!changed_services(view, name, &candidates, &rollout.from, &rollout.target.repos)?.is_empty())
 }
 
-/// Whether a service or a daemon on some node uses what differs between two targets, or may do so. Unlike [`find`] it
-/// ends at the first one. Blocks.
-pub(crate) fn is_used(view: &View, name: &RepoName, from: &Heads, to: &Heads) -> Result<bool> {
-    let changed = trees::changed_paths(view, from, to)?;
-    if changed.is_empty() || changed.iter().any(|path| is_for_the_cluster(path)) {
-        return Ok(true);
-    }
-    let (before, after) = (trees::files(view, name, from)?, trees::files(view, name, to)?);
-    let Ok(change) = Change::new(&before, &after, &changed) else { return Ok(true) };
-    for (_, spec) in candidates(view, name) {
-        if !change.diff(&spec).is_ok_and(|diff| diff.changed_services().is_empty()) {
-            return Ok(true);
-        }
-    }
-    Ok(false)
-}
-
 /// Whether what differs between two targets matters on a node that is not affected: to a daemon, or to a program that
 /// no service declares. Such a program may read any file of its layers but the cluster's own documents. Blocks.
 pub(super) fn may_be_used(view: &View, name: &RepoName, from: &Heads, to: &Heads) -> Result<bool> {
@@ -152,28 +135,6 @@ pub(super) fn may_be_used(view: &View, name: &RepoName, from: &Heads, to: &Heads
     let is_untouched =
         |spec: &NodeSpec| !of_others.is_in_layers(spec) && change.services_on(spec).is_ok_and(|all| all.is_empty());
     Ok(!view.specs(name).iter().all(is_untouched))
-}
-
-/// The nodes of a subcluster that can be affected, with the services whose names their agents report.
-fn candidates<'v>(view: &'v View, name: &RepoName) -> Vec<(&'v NodeName, NodeSpec)> {
-    let mut found = Vec::new();
-    for record in view.nodes.values().filter(|record| record.subcluster == *name) {
-        let mut spec = view.spec(record);
-        if spec.declarations.systems.is_none() {
-            spec = spec.with_only(spec.declarations.named().cloned().collect());
-        }
-        if !spec.declarations.is_empty() {
-            found.push((&record.name, spec));
-        }
-    }
-    found
-}
-
-/// Whether servers or daemons read this path of a working copy: a document, a list of cidr, or a file such as
-/// `.rollout.toml`.
-fn is_for_the_cluster(path: &str) -> bool {
-    let name = path.split_once('/').map_or(path, |(_, name)| name);
-    DocumentKind::of_file_name(name).is_some() || name.starts_with("cidr/") || name.starts_with('.')
 }
 
 /// The affected nodes of a subcluster's rollout, if it has any.

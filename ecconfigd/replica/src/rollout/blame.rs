@@ -16,15 +16,16 @@ use ec_wire::changes::CommitEffect;
 
 use super::activation::lacks_control;
 use super::assessment::{FailedNode, Halt};
-use super::changes::{changed_services, commit_effects, is_partial};
-use super::history::open_changes;
-use super::overrides::FailedUpdate;
-use super::trees::{self, Heads};
-use super::undoing::{share_a_path, superseded};
-use super::{confirm, corrections, deployments, revert};
+use super::{confirm, corrections, deployments};
 use crate::entry::{CorrectionRecord, NodeRecord, Phase, RepoName, RevisionRecord, Rollout};
 use crate::error::{Error, Result};
 use crate::request::RepoChange;
+use crate::revisions::changes::{changed_services, commit_effects, is_partial};
+use crate::revisions::history::open_changes;
+use crate::revisions::overrides::FailedUpdate;
+use crate::revisions::revert;
+use crate::revisions::trees::{self, Heads};
+use crate::revisions::undoing::{share_a_path, superseded};
 use crate::state::{State, View};
 use crate::tree_files::in_working_copy;
 

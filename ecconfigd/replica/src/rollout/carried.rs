@@ -1,7 +1,7 @@
 //! Reads and replaces the record of what outlasts a rollout.
 
-use super::trees::Heads;
 use crate::entry::{CarriedRecord, NodeName, Op, RepoName, StayingRecord};
+use crate::revisions::trees::Heads;
 use crate::state::View;
 
 /// Returns a copy of a subcluster's record, without the nodes on which nothing stays any more.

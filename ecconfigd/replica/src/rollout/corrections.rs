@@ -12,13 +12,14 @@ use ec_wire::changes::{CommitEffect, CommitPart};
 use ec_wire::{RolloutStage, SubclusterRollout};
 use repos::{Draft, MergeMode};
 
-use super::changes::commit_effects;
-use super::history::why_reverted;
-use super::revert::tree_at;
-use super::trees::{Heads, heads_of, paths_of};
-use super::{stop_reasons, undoing};
+use super::stop_reasons;
 use crate::entry::{CorrectionRecord, NodeName, NodeRecord, Op, RepoName, ReportRecord, RevisionRecord};
 use crate::error::{Error, Result};
+use crate::revisions::changes::commit_effects;
+use crate::revisions::history::why_reverted;
+use crate::revisions::revert::tree_at;
+use crate::revisions::trees::{Heads, heads_of, paths_of};
+use crate::revisions::undoing;
 use crate::state::{State, View};
 use crate::verdict::evidence::NodeEvidence;
 
@@ -124,8 +125,9 @@ fn overwritten_paths(
     let with = tree_at(state, &draft, repo, revision)?;
     let present = tree_at(state, &draft, repo, later)?;
     // Lines that a revert can take out and put back are intact, even if a neighbouring variable has changed.
-    if let Ok(undone) = super::revert::undo(&mut draft, repo, present, (with, without))?
-        && super::revert::undo(&mut draft, repo, undone, (without, with))?.is_ok_and(|redone| redone == present)
+    if let Ok(undone) = crate::revisions::revert::undo(&mut draft, repo, present, (with, without))?
+        && crate::revisions::revert::undo(&mut draft, repo, undone, (without, with))?
+            .is_ok_and(|redone| redone == present)
     {
         return Ok(BTreeSet::new());
     }

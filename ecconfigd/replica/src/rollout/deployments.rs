@@ -7,11 +7,11 @@
 
 use std::collections::BTreeSet;
 
-use super::history::{open_changes, why_reverted};
-use super::revert::can_revert;
 use super::step::set_reverts;
 use crate::entry::{DeploymentRecord, Op, RepoName, RevertRecord, RevisionRecord, Rollout};
 use crate::error::Result;
+use crate::revisions::history::{open_changes, why_reverted};
+use crate::revisions::revert::can_revert;
 use crate::state::{State, View};
 
 /// Whether the cluster has reverted a deployment.

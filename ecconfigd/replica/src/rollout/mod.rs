@@ -21,7 +21,7 @@
 //! * Deployments from a source are reverted together ([`deployments`]).
 //! * A ring passes only when, for each changed service and each commit, a node that it changes has accepted it
 //!   ([`affected_nodes`]).
-//! * A revision that a later one undoes reaches no further node ([`undoing`]).
+//! * A revision that a later one undoes reaches no further node ([`crate::revisions::undoing`]).
 //! * The entries of [`pools`] wait only for commits of users to `global`.
 //! * The policy is the one of the revisions that the nodes have.
 //! * Every rollout ends, unless it is paused, an operator owes a confirmation, or no node is heard.
@@ -34,21 +34,17 @@ mod arrivals;
 mod assessment;
 mod blame;
 mod carried;
-mod changes;
 mod confirm;
 mod corrections;
 mod deployments;
 mod doubts;
-mod history;
 mod observation;
 mod operator;
 mod outages;
-mod overrides;
 mod own_reverts;
 mod pauses;
 mod plan;
 mod pools;
-mod revert;
 mod silence;
 #[cfg(test)]
 mod simulation;
@@ -58,39 +54,27 @@ mod step;
 mod stop_reasons;
 mod stopping;
 mod taken_along;
-mod ties;
 mod timers;
-mod trees;
-mod undoing;
 
 pub(crate) use activation::activates;
-pub(crate) use affected_nodes::is_used;
 pub(crate) use carried::staying as staying_services;
-pub(crate) use changes::{changed_services, commit_effects, impacts, is_known, node_changes};
 pub(crate) use confirm::{
     Confirmed, announce, check_unconfirmed, confirm, confirm_within, forget, has_begun, is_announced, key_of_push,
     meant, waiting_in,
 };
 pub(crate) use corrections::corrected_on;
 pub(crate) use deployments::{changes_after, is_taken_back};
-pub use history::was_unconfirmed;
-pub(crate) use history::{is_by_cluster, is_revert, stops};
-pub(crate) use observation::{had_failed, observe};
+pub(crate) use observation::observe;
 pub(crate) use operator::{Aborted, abort, is_about_to_begin, kept_by_resume, pause, promote, resume, skip_holds};
 pub(crate) use outages::{Baseline, Outages};
-pub(crate) use overrides::FailedUpdate;
 pub(crate) use own_reverts::own_reverts;
 pub use pauses::Pause;
-pub(crate) use pauses::{pauses, undone_during_pause};
-pub(crate) use pools::{POOL_TRAILER, has_fetched_change, is_cut_off};
-pub(crate) use revert::{can_revert, revertible, tree_at, undo, with_contents};
+pub(crate) use pauses::pauses;
+pub(crate) use pools::{POOL_TRAILER, has_fetched_change};
 pub(crate) use status::Figures;
 pub use status::{stages, why_blocked};
 pub(crate) use step::{Work, adopt, begin_policy, is_due, needs_nodes, next, record_obstacle, untried};
 pub(crate) use stop_reasons::expand as whole_reason;
 pub use taken_along::TakenAlong;
 pub(crate) use taken_along::taken_along;
-pub(crate) use ties::Ties;
 pub(crate) use timers::assignment;
-pub(crate) use trees::{Heads, changed_paths, files, heads_of, paths_of};
-pub(crate) use undoing::{reverts, would_undo};

@@ -7,13 +7,14 @@ use ec_wire::report::Report;
 use ec_wire::{FailureCause, NodeHealth, ServiceHealth};
 use jiff::Timestamp;
 
-use super::step::{Observed, needs_nodes, running};
-use super::{affected_nodes, changes, pools};
+use super::step::{Observed, needs_nodes};
+use super::{affected_nodes, pools};
 use crate::ahead::AheadRecord;
-use crate::entry::{AffectedNodesRecord, NodeName, NodeRecord, RepoName, Rollout, TargetRecord};
+use crate::entry::{AffectedNodesRecord, NodeName, RepoName, Rollout, TargetRecord};
 use crate::error::Result;
+use crate::revisions::changes;
 use crate::state::{State, View};
-use crate::verdict::evidence::{Contacts, NodeEvidence};
+use crate::verdict::evidence::{Contacts, NodeEvidence, is_cut_off};
 use crate::verdict::{self, Awaited, Change, Doubt, Failure, Obstacle, Outcome, Subject, Verdict, judge};
 
 /// The nodes of one subcluster that have an agent.
@@ -144,7 +145,7 @@ impl Observed {
         affected_nodes: Option<&AffectedNodesRecord>,
     ) -> Observations {
         let Some(targets) = view.targets_of(subcluster) else { return Observations::new() };
-        let rollout = view.rollouts.get(subcluster).and_then(|record| running(record));
+        let rollout = view.rollouts.get(subcluster).and_then(|record| record.running());
         let mut nodes = Observations::new();
         for (name, node) in &self.nodes {
             if view.nodes.get(name).is_some_and(|record| record.subcluster == *subcluster) {
@@ -191,20 +192,10 @@ pub(super) fn change_on(
         subjects: changed.iter().map(|name| Subject::named(name)).collect(),
         includes_all: affected_nodes.is_none(),
         counts_all_refusals: true,
-        had_failed: rollout.is_some_and(|rollout| was_failing(rollout, node)),
+        had_failed: rollout.is_some_and(|rollout| rollout.was_failing(node)),
         is_tested: rollout.is_some_and(|rollout| rollout.ring_of(node) + 1 == rollout.active()),
         ..Change::default()
     }
-}
-
-/// Whether a node had failed when its ring of the running rollout began.
-pub(crate) fn had_failed(view: &View, node: &NodeRecord) -> bool {
-    let rollout = view.rollouts.get(&node.subcluster).and_then(|record| running(record));
-    rollout.is_some_and(|rollout| was_failing(rollout, &node.name))
-}
-
-fn was_failing(rollout: &Rollout, node: &NodeName) -> bool {
-    rollout.rings[rollout.ring_of(node)].failing.binary_search(node).is_ok()
 }
 
 /// What the nodes of subclusters with rollouts report. Blocks.
@@ -247,7 +238,7 @@ pub(crate) fn observe(state: &State, view: &View, contacts: impl FnOnce() -> Con
         }
         let has_fetched = evidence.tried() == target.as_ref().map(|target| &target.repos)
             || evidence.tried().is_some_and(|tried| pools::has_fetched_change(view, &node.name, tried));
-        let is_cut_off = evidence.is_silent() && pools::is_cut_off(view, &node.name, &contacts);
+        let is_cut_off = evidence.is_silent() && is_cut_off(view, &node.name, &contacts);
         let seen = Sighting { evidence: Arc::new(evidence), has_fetched, is_cut_off };
         observed.nodes.insert(node.name.clone(), seen);
     }

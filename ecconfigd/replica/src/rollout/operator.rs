@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 
 use super::assessment::Halt;
-use super::history::{open_changes, other_parts, why_reverted};
-use super::pauses::carried_pause;
 use super::status::why_blocked;
-use super::step::{Ranges, is_blocked, running, set, set_reverts, untried, without};
+use super::step::{Ranges, is_blocked, set, set_reverts, untried, without};
 use super::stopping::stop;
-use super::{carried, confirm, undoing};
+use super::{carried, confirm};
 use crate::entry::{Op, Phase, RepoName, RevertRecord, Rollout, RolloutRecord};
 use crate::error::{Error, Result};
+use crate::revisions::history::{open_changes, other_parts, why_reverted};
+use crate::revisions::undoing;
 use crate::state::{State, View};
 
 /// The revisions that an abort has the cluster revert, by repository.
@@ -20,13 +20,13 @@ pub type Aborted = BTreeMap<RepoName, Vec<u64>>;
 pub(crate) fn is_about_to_begin(view: &View, repo: &RepoName) -> bool {
     view.rollouts.iter().filter(|(name, _)| *name == repo || repo.is_global()).any(|(name, record)| {
         let is_behind = view.targets[name].record.repos != view.target_heads(name);
-        is_behind && running(record).is_none() && !is_blocked(view, name) && carried_pause(view, name).is_none()
+        is_behind && record.running().is_none() && !is_blocked(view, name) && view.carried_pause(name).is_none()
     })
 }
 
 /// The subclusters with a running rollout of a repository.
 fn running_of<'a>(view: &'a View, repo: &RepoName) -> Vec<(&'a RepoName, &'a RolloutRecord, &'a Rollout)> {
-    let all = view.rollouts.iter().filter_map(|(name, record)| Some((name, record.as_ref(), running(record)?)));
+    let all = view.rollouts.iter().filter_map(|(name, record)| Some((name, record.as_ref(), record.running()?)));
     all.filter(|(name, _, rollout)| concerns(repo, name, rollout)).collect()
 }
 

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use ec_wire::redo::OwnRevert;
 
-use super::history::{is_by_cluster, reason_in, reverted_by};
 use crate::entry::{RepoName, RevisionRecord};
 use crate::environment::now_ms;
 use crate::error::Result;
+use crate::revisions::history::{is_by_cluster, reason_in, reverted_by};
 use crate::state::{State, View};
 
 /// Each `status` and `pull` asks, so few revisions are read.

@@ -6,13 +6,7 @@ use config_documents::schema::rollout_policy::{Ring, RolloutPolicy};
 use sha2::{Digest as _, Sha256};
 
 use crate::entry::{NodeName, RingRecord};
-
-/// What `cluster.toml` says about a node.
-#[derive(Debug, Clone, Default)]
-pub(super) struct Traits {
-    pub(super) labels: BTreeSet<String>,
-    pub(super) groups: Vec<String>,
-}
+use crate::revisions::trees::Traits;
 
 /// The ring for nodes that the policy does not mention.
 const OTHERS: &str = "others";

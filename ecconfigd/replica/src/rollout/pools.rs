@@ -11,15 +11,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ec_wire::NodeHealth;
 
-use super::history::{is_by_cluster, reverted_by};
 use super::observation::{Observation, Observations, Sighting};
-use super::step::running;
-use super::trees::Heads;
 use super::{affected_nodes, carried};
 use crate::entry::{AffectedNodesRecord, Head, NodeName, Op, RepoName, Rollout, RolloutRecord};
 use crate::error::Result;
+use crate::revisions::history::{is_by_cluster, reverted_by};
+use crate::revisions::trees::Heads;
 use crate::state::{State, View};
-use crate::verdict::evidence::{Contacts, SILENT_AFTER};
 
 /// Begins the last line in the message of a commit with a pool's entries.
 pub(crate) const POOL_TRAILER: &str = "Pool-Entries: ";
@@ -38,7 +36,7 @@ pub(super) fn forward_entries(
     let after = usual.repos.get(&global).map_or(0, |head| head.revision);
     let Some(head) = newest_free_entries(state, view, after)? else { return Ok(None) };
     usual.repos.insert(global.clone(), head);
-    usual.serial = running(record).map_or(0, |rollout| rollout.target.serial).max(usual.serial) + 1;
+    usual.serial = record.running().map_or(0, |rollout| rollout.target.serial).max(usual.serial) + 1;
 
     let mut newest = record.newest.clone();
     let mut ops = Vec::new();
@@ -109,16 +107,8 @@ pub(super) fn discount_members(view: &View, nodes: &mut BTreeMap<NodeName, Sight
     });
 }
 
-/// Whether a node is a member behind a proxy or gateway that has several members, all of them silent.
-pub(crate) fn is_cut_off(view: &View, node: &NodeName, contacts: &Contacts) -> bool {
-    let Some(address) = view.pool_members.get(node).and_then(|member| member.intermediary) else { return false };
-    let behind = || view.pool_members.values().filter(|member| member.intermediary == Some(address));
-    let is_silent = |node: &NodeName| contacts.ago.get(node).is_none_or(|unheard| *unheard > SILENT_AFTER);
-    behind().all(|member| is_silent(&member.node)) && behind().count() > 1
-}
-
 fn rollout_that_reached<'a>(view: &'a View, node: &NodeName) -> Option<&'a Rollout> {
-    let rollout = running(view.rollouts.get(&view.nodes.get(node)?.subcluster)?)?;
+    let rollout = view.rollouts.get(&view.nodes.get(node)?.subcluster)?.running()?;
     (rollout.ring_of(node) < rollout.active()).then_some(rollout)
 }
 

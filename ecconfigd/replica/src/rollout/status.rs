@@ -8,13 +8,14 @@ use ec_wire::{RolloutRing, RolloutStage, SubclusterRollout};
 
 use super::blame::Case;
 use super::confirm::{self, confirm_within};
-use super::history::{counts_at, open_changes, why_reverted};
-use super::pauses::{carried_pause, undone_during_pause};
 use super::step::is_blocked;
 use super::timers::hold_end_ms;
-use super::{affected_nodes, corrections, stop_reasons, undoing};
+use super::{affected_nodes, corrections, stop_reasons};
 use crate::entry::{Head, Phase, RepoName, RevertRecord, RevisionRecord, Rollout};
 use crate::error::{Error, Result};
+use crate::revisions::changes::undone_during_pause;
+use crate::revisions::history::{counts_at, open_changes, why_reverted};
+use crate::revisions::undoing;
 use crate::state::{State, View};
 
 /// The state of a revision in the subclusters that get it: in those with rollouts, and in all if it is one of `global`,
@@ -227,7 +228,7 @@ fn waits_for(view: &View, subcluster: &RepoName, newest: Option<&Rollout>) -> Op
     if let Some(repo) = view.frozen(subcluster).first() {
         return Some(format!("{repo} is in CONFLICT until `eccfg subcluster thaw {repo}`"));
     }
-    if let Some(by) = carried_pause(view, subcluster) {
+    if let Some(by) = view.carried_pause(subcluster) {
         return Some(format!("{by} has paused the rollouts until `eccfg rollout resume --repo {subcluster}`"));
     }
     let running = newest.filter(|rollout| rollout.is_running())?;

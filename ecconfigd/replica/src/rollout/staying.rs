@@ -14,14 +14,15 @@ use config_documents::Overlay;
 use ec_wire::changes::WORKING_COPY;
 use ec_wire::report::Report;
 
-use super::changes::{self, Commit, is_partial};
-use super::history::{counts_at, open_changes};
-use super::trees::{self, Heads};
-use super::{carried, revert, undoing};
+use super::carried;
 use crate::entry::{
     CarriedRecord, NodeName, NodeRecord, Op, RepoName, Rollout, RolloutRecord, StayingRecord, TargetRecord,
 };
 use crate::error::Result;
+use crate::revisions::changes::{self, Commit, is_partial};
+use crate::revisions::history::{counts_at, open_changes};
+use crate::revisions::trees::{self, Heads};
+use crate::revisions::{revert, undoing};
 use crate::state::{State, View};
 use crate::verdict::evidence::AGENT;
 

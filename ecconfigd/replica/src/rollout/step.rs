@@ -10,14 +10,10 @@ use repos::{Change, Mode};
 use super::activation::{self, Way};
 use super::assessment::{Assessment, assess};
 use super::blame::Case;
-use super::history::open_changes;
 use super::observation::{Observation, Observations, Sighting};
 use super::outages::{Baseline, Outages};
-use super::pauses::carried_pause;
-use super::revert::{self, Prepared};
 use super::staying::Staying;
 use super::stopping::{Decided, stop, stopped, widen};
-use super::trees::{self, Heads, policy_at};
 use super::{
     affected_nodes, arrivals, carried, confirm, deployments, doubts, observation, outages, plan, pools, silence,
 };
@@ -27,6 +23,9 @@ use crate::entry::{
 };
 use crate::error::{Error, Result};
 use crate::request::CommitRequest;
+use crate::revisions::history::open_changes;
+use crate::revisions::revert::{self, Prepared};
+use crate::revisions::trees::{self, Heads, policy_at};
 use crate::state::{State, View};
 
 /// Revisions by repository: those after the first number, up to the second.
@@ -72,7 +71,7 @@ pub(crate) fn is_due(view: &View) -> bool {
 pub(crate) fn needs_nodes(view: &View) -> bool {
     let needs = |(name, record): (&RepoName, &Arc<RolloutRecord>)| {
         let is_behind = || view.targets[name].record.repos != view.target_heads(name);
-        running(record).is_some() || (is_behind() && !is_blocked(view, name))
+        record.running().is_some() || (is_behind() && !is_blocked(view, name))
     };
     view.rollouts.iter().any(needs)
 }
@@ -91,7 +90,7 @@ pub(crate) fn next(state: &State, view: &View, observed: &Observed) -> Result<Op
         return Ok(Some(Work::Propose(vec![op])));
     }
     for (name, record) in view.rollouts.iter() {
-        let Some(rollout) = running(record) else {
+        let Some(rollout) = record.running() else {
             match (Staying { state, view, subcluster: name }).revise(record)? {
                 Some(ops) => return Ok(Some(Work::Propose(ops))),
                 None => continue,
@@ -133,7 +132,7 @@ pub(crate) fn next(state: &State, view: &View, observed: &Observed) -> Result<Op
         {
             return Ok(Some(Work::Propose(ops)));
         }
-        if running(record).is_none()
+        if record.running().is_none()
             && !is_blocked(view, name)
             && let Some(work) = begin(state, view, name, record, observed)?
         {
@@ -153,10 +152,6 @@ pub(crate) fn untried(view: &View) -> Option<&RevertRecord> {
 
 pub(super) fn is_tried(view: &View, revert: &RevertRecord) -> bool {
     revert.obstacle.as_ref().is_some_and(|obstacle| obstacle.heads == heads_of(view, revert))
-}
-
-pub(super) fn running(record: &RolloutRecord) -> Option<&Rollout> {
-    record.newest.as_ref().filter(|rollout| rollout.is_running())
 }
 
 /// Whether a subcluster waits for a revert, or for an operator.
@@ -446,7 +441,7 @@ fn begin(
         let record = Some(Box::new(RolloutRecord { version: expected + 1, newest: record.newest.clone() }));
         return Ok(Some(Work::Propose(vec![Op::SetRollout { subcluster, expected, record, target: Some(target) }])));
     };
-    if carried_pause(view, name).is_some() {
+    if view.carried_pause(name).is_some() {
         return Ok(None);
     }
     let together = trees::changed_members(view, name, &present.repos, &target.repos)?;

@@ -6,12 +6,12 @@ use ec_wire::released_texts::RevertReason;
 
 use super::assessment::Halt;
 use super::blame::{Case, Parts, ToRevert};
-use super::history::{open_changes, other_parts};
 use super::staying::{Revisions, Staying};
-use super::step::{Ranges, overlaps, running, set, set_reverts};
+use super::step::{Ranges, overlaps, set, set_reverts};
 use super::{carried, corrections, stop_reasons, taken_along};
 use crate::entry::{Op, Phase, RepoName, RevertRecord, RevertsRecord, Rollout, TargetRecord};
 use crate::error::Result;
+use crate::revisions::history::{open_changes, other_parts};
 use crate::state::{State, View};
 
 /// What the entry that stops a rollout has the cluster take back.
@@ -47,7 +47,7 @@ pub(super) fn stopped(
 
 /// Stops the rollout of a subcluster, and those of others that bring what is to be reverted or corrected.
 pub(super) fn stop(state: &State, view: &View, name: &RepoName, halt: &Halt) -> Result<Vec<Op>> {
-    let Some(rollout) = view.rollouts.get(name).and_then(|record| running(record)) else { return Ok(Vec::new()) };
+    let Some(rollout) = view.rollouts.get(name).and_then(|record| record.running()) else { return Ok(Vec::new()) };
     let mut decided = Decided::default();
     let (reverts, corrected) = match (Case { state, view, subcluster: name, rollout }).blame(halt)? {
         ToRevert::All => (all_changes(state, view, rollout)?, Vec::new()),
@@ -71,7 +71,7 @@ pub(super) fn stop(state: &State, view: &View, name: &RepoName, halt: &Halt) -> 
     ops.extend(stopped(state, view, name, rollout, &halt.whole, &decided)?);
     decided.taken_along.clear();
     for (other, record) in view.rollouts.iter().filter(|(other, _)| *other != name) {
-        let Some(rollout) = running(record) else { continue };
+        let Some(rollout) = record.running() else { continue };
         let mut lacking = corrected.clone();
         lacking.retain(|one| rollout.brings(&one.repo, one.revision) && !rollout.brings(&one.repo, one.by));
         if !lacking.is_empty() || reverts.iter().any(|ranges| overlaps(rollout, ranges)) {

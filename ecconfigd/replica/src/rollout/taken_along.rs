@@ -1,9 +1,9 @@
 //! Commits that the cluster has reverted only because a failed one could not be reverted alone. All of it blocks.
 
-use super::history::{open_changes, why_reverted};
-use super::revert;
 use crate::entry::{CarriedRecord, RepoName, RevisionRecord};
 use crate::error::Result;
+use crate::revisions::history::{open_changes, why_reverted};
+use crate::revisions::revert;
 use crate::state::{State, View};
 
 /// Revisions that are remembered for one subcluster. With one more, the oldest goes.

@@ -5,9 +5,8 @@ use ec_wire::{AgentTarget, Timers, Unconfirmed};
 
 use super::carried;
 use super::confirm::has_begun;
-use super::step::running;
-use super::trees::Heads;
 use crate::entry::{NodeName, Phase, RepoName, Rollout};
+use crate::revisions::trees::Heads;
 use crate::state::View;
 
 /// The hold that nodes get during a pause: a year.
@@ -42,7 +41,7 @@ fn timers(view: &View, subcluster: &RepoName, node: &NodeName, target: &Heads, r
     for (repo, (after, upto)) in view.reverts.reverts.iter().flat_map(|revert| &revert.ranges) {
         (after + 1..=*upto).for_each(|revision| add(target, repo, revision, Some(0)));
     }
-    let rollout = view.rollouts.get(subcluster).and_then(|record| running(record));
+    let rollout = view.rollouts.get(subcluster).and_then(|record| record.running());
     let rollout = rollout.filter(|rollout| rollout.ring_of(node) < rollout.active());
     let holding = rollout.filter(|rollout| rollout.ring_of(node) + 1 == rollout.active());
     let hold_ms = holding.and_then(|rollout| hold_left_ms(rollout, clock_ms));

@@ -16,7 +16,7 @@ use super::moved::FormerUse;
 use crate::entry::{NodeRecord, RepoName, SecretId};
 use crate::error::{Error, Result};
 use crate::fleet::runs::runs_of_services;
-use crate::rollout::{self, Heads};
+use crate::revisions::{self, Heads};
 use crate::state::View;
 use crate::tree_files::TreeFiles;
 
@@ -152,9 +152,9 @@ impl Secrets<'_> {
 
     /// Returns revisions that a node has named, if they are of this history.
     fn known(self, node: &NodeRecord, named: &BTreeMap<String, ec_wire::Head>) -> Result<Option<Heads>> {
-        let Some(heads) = rollout::heads_of(node, named) else { return Ok(None) };
+        let Some(heads) = revisions::heads_of(node, named) else { return Ok(None) };
         for (repo, head) in &heads {
-            if !rollout::is_known(self.core.replicated().state(), repo, *head)? {
+            if !revisions::is_known(self.core.replicated().state(), repo, *head)? {
                 return Ok(None);
             }
         }
@@ -169,7 +169,7 @@ impl Secrets<'_> {
         heads: &Heads,
         nodes: &[Running],
     ) -> Result<Vec<(SecretId, SecretUse)>> {
-        let files = rollout::files(view, subcluster, heads)?;
+        let files = revisions::files(view, subcluster, heads)?;
         let search = SecretSearch::new(&files).map_err(Error::internal)?;
         let mut found = Vec::new();
         let Some(planner) = Planner::new(&files).ok().filter(|_| !search.is_empty()) else { return Ok(found) };
@@ -207,7 +207,7 @@ impl Secrets<'_> {
         let targets = view.targets.values().chain(view.ahead.values().map(|ahead| &ahead.target));
         let heads = targets.filter_map(|target| target.record.repos.get(repo).copied()).chain(view.head(repo));
         let mut revisions: BTreeSet<u64> = heads.map(|head| head.revision).collect();
-        let open = rollout::revertible(self.core.replicated().state(), view, repo, repo)?;
+        let open = revisions::revertible(self.core.replicated().state(), view, repo, repo)?;
         revisions.extend(open.into_iter().map(|revision| revision - 1));
         let mut found = BTreeSet::new();
         for revision in revisions {
@@ -238,7 +238,7 @@ impl Secrets<'_> {
     fn references(self, view: &View, repo: &RepoName, revision: u64) -> Result<Vec<Reference>> {
         let known = view.repos.get(repo).ok_or_else(|| Error::no_repo(repo))?;
         let reader = known.store.reader().map_err(Error::internal)?;
-        let tree = rollout::tree_at(self.core.replicated().state(), &reader, repo, revision)?;
+        let tree = revisions::tree_at(self.core.replicated().state(), &reader, repo, revision)?;
         Reference::all(&TreeFiles::new(reader, tree)).map_err(Error::internal)
     }
 }

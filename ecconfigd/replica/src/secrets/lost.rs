@@ -9,7 +9,7 @@ use ec_wire::HeldSecret;
 use super::Secrets;
 use crate::entry::{NodeName, RepoName, SecretId};
 use crate::error::{Error, Result};
-use crate::rollout;
+use crate::revisions;
 use crate::state::View;
 
 impl Secrets<'_> {
@@ -25,7 +25,7 @@ impl Secrets<'_> {
         let record = self.core.nodes().get(node)?;
         let target = self.core.watches().target(node)?;
         let view = self.core.view();
-        let files = rollout::files(&view, &record.subcluster, &target.record.repos)?;
+        let files = revisions::files(&view, &record.subcluster, &target.record.repos)?;
         let mut lost = Vec::new();
         for secret in held {
             if !self.is_stored(&view, &secret)?

@@ -27,7 +27,7 @@ use crate::entry::{
 };
 use crate::environment::now_ms;
 use crate::error::{Error, Result};
-use crate::rollout;
+use crate::revisions;
 use crate::secret_key::Key;
 
 /// The largest value whatever the settings say: it has to fit into one log entry.
@@ -184,7 +184,7 @@ impl Secrets<'_> {
             )));
         }
         let target = self.core.watches().target(node)?;
-        let files = rollout::files(&self.core.view(), &record.subcluster, &target.record.repos)?;
+        let files = revisions::files(&self.core.view(), &record.subcluster, &target.record.repos)?;
         let used = if from == services::FILE {
             planned::of_downloads(self.core.view().spec(&record), service, &files)?
         } else {

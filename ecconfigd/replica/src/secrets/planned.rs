@@ -12,7 +12,7 @@ use ec_wire::sync::locked;
 
 use crate::entry::{NodeName, NodeRecord};
 use crate::error::{Error, Result};
-use crate::rollout::Heads;
+use crate::revisions::Heads;
 
 /// Directories of nodes whose secrets are remembered. With one more, all are forgotten.
 const REMEMBERED: usize = 1024;

@@ -7,6 +7,7 @@ use super::standing::changes_source;
 use crate::entry::{DeploymentRecord, RepoName, RevisionRecord};
 use crate::error::Result;
 use crate::request::Deployment;
+use crate::revisions;
 use crate::rollout;
 use crate::state::{State, View};
 
@@ -128,7 +129,7 @@ impl<'a> History<'a> {
         for number in proven + 1..=newest {
             let record = self.state.revision(self.repo, number)?;
             changes
-                .extend(record.filter(|record| changes_source(record) && !rollout::is_by_cluster(self.view, record)));
+                .extend(record.filter(|record| changes_source(record) && !revisions::is_by_cluster(self.view, record)));
         }
         Ok(changes)
     }

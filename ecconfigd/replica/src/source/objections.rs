@@ -15,7 +15,7 @@ use crate::entry::{DeploymentRecord, RepoName, RevisionRecord};
 use crate::error::{Error, Result};
 use crate::request::Deployment;
 use crate::state::{State, View};
-use crate::{cluster_toml, rollout};
+use crate::{cluster_toml, revisions};
 
 /// A deployment, and the repository that it meets.
 pub(crate) struct Case<'a> {
@@ -250,7 +250,7 @@ impl Case<'_> {
         let mut reverted_files = BTreeSet::new();
         for record in &self.standing.reverted {
             let Some(revision) = self.state.revision(self.repo, record.brought_by)? else { continue };
-            reverted_files.extend(rollout::paths_of(self.state, self.view, &revision)?);
+            reverted_files.extend(revisions::paths_of(self.state, self.view, &revision)?);
         }
         reverted_files.retain(|path| self.standing.differences.contains(path));
         let changed_since = differences(draft, self.repo, self.tree_at(draft, newest.head.revision)?, self.deployed)?;
@@ -290,7 +290,7 @@ impl Case<'_> {
     }
 
     fn tree_at(&self, draft: &Draft, revision: u64) -> Result<Oid> {
-        rollout::tree_at(self.state, draft, self.repo, revision)
+        revisions::tree_at(self.state, draft, self.repo, revision)
     }
 
     fn commit(&self) -> String {

@@ -8,6 +8,7 @@ use repos::Draft;
 use super::owned::{differences, is_owned};
 use crate::entry::{DeploymentRecord, Head, RepoName, RevisionRecord, SourceRecord, rfc3339};
 use crate::error::{Error, Result};
+use crate::revisions;
 use crate::rollout;
 use crate::state::{State, View};
 
@@ -49,8 +50,8 @@ impl Standing {
         }
 
         let draft = Draft::new(&known.store).map_err(Error::internal)?;
-        let deployed_tree = rollout::tree_at(state, &draft, repo, deployed)?;
-        let present = rollout::tree_at(state, &draft, repo, standing.head.revision)?;
+        let deployed_tree = revisions::tree_at(state, &draft, repo, deployed)?;
+        let present = revisions::tree_at(state, &draft, repo, standing.head.revision)?;
         standing.differences = differences(&draft, repo, deployed_tree, present)?;
 
         // The revert of a deployment restores the direct commits before it.

@@ -13,15 +13,14 @@ use ec_wire::spec::{Declarations, NodeSpec};
 use repos::{RefMap, Store};
 
 use crate::entry::{
-    AffectedNodesRecord, AuthorityRecord, BackupRecord, CarriedRecord, CorrectionRecord, Head, KeyRecord, MemberRecord,
-    NodeName, NodeRecord, PoolMemberRecord, PoolRecord, RebuildRecord, RefusedRecord, RepoName, RepoRecord,
-    ReportRecord, RestoreRecord, RevertsRecord, RolloutRecord,
+    AGENT, AffectedNodesRecord, AuthorityRecord, BackupRecord, CarriedRecord, CorrectionRecord, Head, KeyRecord,
+    MemberRecord, NodeName, NodeRecord, PoolMemberRecord, PoolRecord, RebuildRecord, RefusedRecord, RepoName,
+    RepoRecord, ReportRecord, RestoreRecord, RevertsRecord, RolloutRecord,
 };
 use crate::environment::Environment;
 use crate::raft::{LogId, StoredMembership};
 #[cfg(test)]
 use crate::sim::mutants::{self, Mutant};
-use crate::verdict::evidence::{AGENT, edited_files};
 use crate::watch::{Ahead, SubclusterTargets, TargetEvent};
 
 /// A repository at the view's log index.
@@ -181,13 +180,18 @@ impl View {
     }
 
     fn set_plan(&mut self, node: &NodeName, report: Option<Report>) {
-        let edited = report.as_ref().map(|report| edited_files(&report.progress));
+        let edited = report.as_ref().map(|report| report.progress.edited_files());
         replace(&mut self.edited, node, edited.filter(|all| !all.is_empty()));
         let (mut declarations, went_back) =
             report.map(|report| (report.declarations, report.went_back)).unwrap_or_default();
         config_plan::complete_bare_directories(&mut declarations);
         replace(&mut self.declarations, node, Some(Arc::new(declarations)).filter(|all| !all.is_empty()));
         replace(&mut self.went_back, node, Some(went_back).filter(|all| !all.is_empty()));
+    }
+
+    /// Who has paused a subcluster whose rollout has stopped since.
+    pub(crate) fn carried_pause(&self, subcluster: &RepoName) -> Option<&str> {
+        self.carried.get(subcluster)?.paused_by.as_deref()
     }
 
     /// What the plan of a node depends on beside the tree.

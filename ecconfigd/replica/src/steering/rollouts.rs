@@ -18,6 +18,7 @@ use crate::entry::{
     AuditEvent, Author, ConfirmationRecord, Op, Outcome, RepoName, RevertRecord, RevisionRecord, Rollout,
 };
 use crate::error::{Error, Result};
+use crate::revisions;
 use crate::rollout::{self, Aborted, Confirmed, Pause, TakenAlong};
 use crate::state::View;
 
@@ -168,7 +169,8 @@ impl Rollouts<'_> {
             let Some(found) = find(view)? else { return Ok(None) };
             let (op, confirmed) = rollout::confirm(view, &found)?;
             core.rollouts().check_kept(&client, confirmed.revisions.clone())?;
-            core.effects().check_confirmable(&confirmed.revisions, &contacts)?;
+            let stages_of = |repo: &RepoName, revision| core.rollouts().stages(repo, revision);
+            core.effects().check_confirmable(&confirmed.revisions, &contacts, stages_of)?;
             let event = AuditEvent { on: names_of(&confirmed.revisions), ..event.clone() };
             Ok(Some((vec![op, Op::Audit(event)], confirmed)))
         };
@@ -258,12 +260,12 @@ impl Rollouts<'_> {
 
     /// The reverts among the revisions after the first number up to the second. Blocks.
     pub fn reverts(self, repo: &RepoName, range: (u64, u64)) -> Result<Vec<Revert>> {
-        rollout::reverts(&self.core.inner.proposer.state, &self.core.view(), repo, range)
+        revisions::reverts(&self.core.inner.proposer.state, &self.core.view(), repo, range)
     }
 
     /// What the cluster has reverted since a user's commit last reached all nodes. Blocks.
     pub fn stops(self, repo: &RepoName) -> Result<Vec<Stop>> {
-        Ok(rollout::stops(&self.core.inner.proposer.state, &self.core.view(), repo)?)
+        Ok(revisions::stops(&self.core.inner.proposer.state, &self.core.view(), repo)?)
     }
 
     /// The revisions of an author that the cluster has reverted since that author's last commit, as of a revision. Blocks.

@@ -3,10 +3,11 @@
 //! Invariant: only this module decides that. Rings, deployments, confirmations and the routes count its outcomes, each
 //! with its own thresholds. So an address that is not served fails a wait, and reverts nothing.
 //!
-//! It is pure, and rests on the [`evidence`] alone. The caller finds out what a change touches, and what was wrong before
-//! it: [`crate::rollout`] for a ring, and [`crate::revision_effects`] for a single revision.
+//! [`judge`] is pure, and rests on the [`evidence`] alone. Its caller finds out what a change touches, and what was wrong
+//! before it: [`crate::rollout`] for a ring, and [`effects`] for a single revision.
 
 mod arrival;
+pub mod effects;
 pub mod evidence;
 mod failures;
 mod in_use;

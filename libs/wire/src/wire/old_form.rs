@@ -158,6 +158,12 @@ impl StepReport {
 }
 
 impl NodeReport {
+    /// The files that were edited by hand, fit for printing.
+    pub fn edited_files(&self) -> Vec<String> {
+        let steps = self.steps.iter().filter(|step| step.step == crate::EDITS_STEP);
+        steps.flat_map(|step| step.output.lines()).map(crate::text::printable).collect()
+    }
+
     /// Those of the installed directories whose files can run commands, sorted.
     pub fn runs_commands(&self) -> Vec<String> {
         let steps = self.steps.iter().filter(|step| step.step == INSTALLS_STEP);

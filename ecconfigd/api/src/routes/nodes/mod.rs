@@ -342,7 +342,11 @@ impl NodesView {
             let evidence = NodeEvidence::new(name, &reports, &self.contacts, self.now);
             let follower = self.core.effects().follower(&self.core.nodes().get(name)?, evidence, &self.contacts);
             // A report may name revisions that a restore has lost.
-            revisions.lacks = self.core.effects().lag(&follower, service).unwrap_or_default();
+            let lag = self
+                .core
+                .effects()
+                .lag(&follower, service, |repo, revision| self.core.rollouts().stages(repo, revision));
+            revisions.lacks = lag.unwrap_or_default();
         }
         Ok(())
     }

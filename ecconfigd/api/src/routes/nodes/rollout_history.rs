@@ -7,7 +7,7 @@ use axum::Json;
 use axum::extract::State;
 use ec_wire::{NodeCounts, NodeHealth, Problem, RolloutNode, RolloutSummary};
 use ecconfigd_replica::entry::RepoName;
-use ecconfigd_replica::revision_effects::Scope;
+use ecconfigd_replica::verdict::effects::Scope;
 use serde::Deserialize;
 use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;

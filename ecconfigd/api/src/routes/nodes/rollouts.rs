@@ -18,7 +18,7 @@ use ec_wire::{
     RolloutRequest, RolloutStage, RolloutState, SubclusterRollout,
 };
 use ecconfigd_replica::entry::RepoName;
-use ecconfigd_replica::revision_effects::Scope;
+use ecconfigd_replica::verdict::effects::Scope;
 use ecconfigd_replica::verdict::evidence::Contacts;
 use futures::Stream;
 use http::{HeaderMap, StatusCode};

@@ -27,6 +27,7 @@ use crate::core::Core;
 use crate::entry::{Head, NodeName, PoolChange, PoolRecord, RepoName};
 use crate::error::{Error, Result};
 use crate::pool_silence::Silences;
+use crate::revisions;
 use crate::rollout;
 use crate::verdict::evidence::{Contacts, NodeEvidence, SILENT_AFTER, parse_reports};
 
@@ -173,7 +174,7 @@ fn is_evidence(core: &Core, node: &NodeName, contacts: &Contacts) -> Result<bool
     }
     let is_recent = contacts.ago.get(node).is_some_and(|unheard| *unheard < 2 * SILENT_AFTER);
     let record = core.nodes().get(node)?;
-    match (rollout::heads_of(&record, agent.runs()), rollout::heads_of(&record, tried)) {
+    match (revisions::heads_of(&record, agent.runs()), revisions::heads_of(&record, tried)) {
         (Some(accepted), Some(fetched)) if is_recent => core.pools().has_users_commit(&accepted, &fetched),
         _ => Ok(false),
     }
@@ -209,7 +210,7 @@ async fn mark_ready(core: &Core, pool: &Arc<PoolRecord>, contacts: &Arc<Contacts
 fn is_healthy_in_its_groups(core: &Core, node: &NodeName, contacts: &Contacts) -> Result<bool> {
     let record = core.nodes().get(node)?;
     let agent = agent_of(core, node, contacts)?;
-    let heads = agent.tried().and_then(|tried| rollout::heads_of(&record, tried));
+    let heads = agent.tried().and_then(|tried| revisions::heads_of(&record, tried));
     Ok(agent.is_serving() && heads.is_some_and(|heads| core.pools().has_entry_at(&record, &heads)))
 }
 

@@ -8,7 +8,7 @@ use ec_wire::report::Probation;
 use super::Effects;
 use crate::entry::NodeRecord;
 use crate::environment::now_ms;
-use crate::rollout::{self, Heads};
+use crate::revisions::{self, Heads};
 use crate::verdict::evidence::NodeEvidence;
 
 /// A day, because holds may have kept a commit from the node for hours.
@@ -37,7 +37,7 @@ impl Effects<'_> {
 
     /// Returns the last commit that has changed a service on a node, if it is recent.
     pub fn recent_change(self, node: &NodeRecord, agent: &NodeEvidence, service: &str) -> Option<BlamedRevision> {
-        let to = rollout::heads_of(node, agent.runs_of(service))?;
+        let to = revisions::heads_of(node, agent.runs_of(service))?;
         let since_ms = now_ms().saturating_sub(RECENT_MS);
         let mut from = Heads::new();
         for (repo, head) in &to {
@@ -60,8 +60,8 @@ impl Effects<'_> {
         service: &str,
         probation: &Probation,
     ) -> Option<Vec<BlamedRevision>> {
-        let from = rollout::heads_of(node, &probation.from)?;
-        let to = rollout::heads_of(node, &probation.to)?;
+        let from = revisions::heads_of(node, &probation.from)?;
+        let to = revisions::heads_of(node, &probation.to)?;
         // A report may name revisions that a restore has lost. The failure is true all the same.
         self.suspects(node, Some(service), &from, &to).ok()
     }

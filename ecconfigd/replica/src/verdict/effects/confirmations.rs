@@ -7,21 +7,26 @@ use std::collections::BTreeMap;
 
 use ec_wire::{NodeHealth, RolloutNode};
 
-use super::{Effects, Judged, Scope};
+use super::{Effects, Judged, Scope, Stages};
 use crate::entry::{NodeName, RepoName};
 use crate::error::{Error, Result};
 use crate::verdict::evidence::{Contacts, NodeEvidence};
 
 impl Effects<'_> {
     /// Refuses a commit that a failure keeps from some node, unless another node that it changes runs it.
-    pub(crate) fn check_confirmable(self, revisions: &BTreeMap<RepoName, u64>, contacts: &Contacts) -> Result<()> {
+    pub(crate) fn check_confirmable(
+        self,
+        revisions: &BTreeMap<RepoName, u64>,
+        contacts: &Contacts,
+        stages_of: impl Fn(&RepoName, u64) -> Result<Stages>,
+    ) -> Result<()> {
         let mut refusal = None;
         for (repo, &revision) in revisions {
             let followers = self.followers(repo, contacts)?;
             if !followers.iter().any(|follower| follower.evidence.has_failed_or_holds()) {
                 continue;
             }
-            let stages = crate::rollout::stages(self.state, &self.state.view(), repo, revision)?;
+            let stages = stages_of(repo, revision)?;
             for judged in self.verdicts(&followers, (repo, revision), &stages, Scope::Revision)? {
                 let (node, change) = (&judged.follower.evidence, &judged.change);
                 if change.subjects.is_empty() {

@@ -9,7 +9,7 @@ use ec_wire::Mistake;
 use super::Effects;
 use crate::entry::{NodeName, RepoName};
 use crate::error::Result;
-use crate::rollout;
+use crate::revisions;
 
 impl Effects<'_> {
     /// Whether any node reports an edit. It does not block.
@@ -39,9 +39,9 @@ impl Effects<'_> {
             let comparison = Comparison {
                 subcluster: subcluster.as_str(),
                 nodes: &own.map(|node| view.spec(node)).collect::<Vec<_>>(),
-                before: &rollout::files(&view, subcluster, &from)?,
-                after: &rollout::files(&view, subcluster, &to)?,
-                changed: &rollout::changed_paths(&view, &from, &to)?,
+                before: &revisions::files(&view, subcluster, &from)?,
+                after: &revisions::files(&view, subcluster, &to)?,
+                changed: &revisions::changed_paths(&view, &from, &to)?,
             };
             for note in collisions(comparison, &edits) {
                 let file =

@@ -25,7 +25,7 @@ use repos::Oid;
 pub use self::verdicts::{Follower, Judged, Scope, Stages};
 use crate::entry::{Head, NodeName, NodeRecord, RepoName};
 use crate::error::{Error, Result};
-use crate::rollout::{self, Heads, Ties};
+use crate::revisions::{self, Heads, Ties};
 use crate::state::{State, View};
 use crate::verdict::evidence::NodeEvidence;
 
@@ -42,12 +42,12 @@ impl Effects<'_> {
     /// Says which commits change which services of a node.
     pub(crate) fn node_changes(self, node: &NodeRecord, request: &ChangesRequest) -> Result<NodeChanges> {
         let compare = |before: &Heads, after: &Heads| self.changed_services(node, before, after);
-        rollout::node_changes(self.state, &self.state.view(), node, request, compare)
+        revisions::node_changes(self.state, &self.state.view(), node, request, compare)
     }
 
     fn commit_effects(self, node: &NodeRecord, from: &Heads, to: &Heads) -> Result<Option<Vec<CommitEffect>>> {
         let compare = |before: &Heads, after: &Heads| self.changed_services(node, before, after);
-        rollout::commit_effects(self.state, &self.state.view(), from, to, compare)
+        revisions::commit_effects(self.state, &self.state.view(), from, to, compare)
     }
 
     pub(crate) fn changed_services(self, node: &NodeRecord, from: &Heads, to: &Heads) -> Result<BTreeSet<String>> {
@@ -66,7 +66,7 @@ impl Effects<'_> {
         let is_known =
             |node: &NodeRecord| known.get(&node.name).is_some_and(|own| own.declarations == declarations(node));
         let new: Vec<&NodeRecord> = nodes.iter().copied().filter(|node| !is_known(node)).collect();
-        for (node, impact) in new.iter().zip(rollout::impacts(&view, &new, from, to)?) {
+        for (node, impact) in new.iter().zip(revisions::impacts(&view, &new, from, to)?) {
             known.insert(node.name.clone(), KnownImpact { declarations: declarations(node), impact: Arc::new(impact) });
         }
         Ok(nodes.iter().map(|node| Arc::clone(&known[&node.name].impact)).collect())
@@ -75,12 +75,12 @@ impl Effects<'_> {
     /// Returns the commits that tie services of a node to a failed one.
     fn ties(self, node: &NodeRecord, agent: &NodeEvidence, failed: &str) -> Result<Ties> {
         let (Some(held), Some(tried)) = (agent.held(), agent.tried()) else { return Ok(Ties::default()) };
-        let Some(to) = rollout::heads_of(node, tried) else { return Ok(Ties::default()) };
+        let Some(to) = revisions::heads_of(node, tried) else { return Ok(Ties::default()) };
         // The commits begin after the oldest revisions that a held service runs.
         let mut from = to.clone();
         let mut runs = Vec::new();
         for (name, service) in held {
-            let Some(heads) = rollout::heads_of(node, &service.runs) else { continue };
+            let Some(heads) = revisions::heads_of(node, &service.runs) else { continue };
             runs.push((name.clone(), compact(&heads)));
             for (repo, head) in heads {
                 if from.get(&repo).is_some_and(|oldest| head.revision < oldest.revision) {
@@ -109,8 +109,8 @@ impl Effects<'_> {
             return Ok(None);
         }
         let runs = failure.service.as_ref().map_or(agent.runs(), |service| agent.runs_of(service));
-        let tried = agent.tried().and_then(|tried| rollout::heads_of(node, tried));
-        let Some((from, to)) = rollout::heads_of(node, runs).zip(tried) else { return Ok(None) };
+        let tried = agent.tried().and_then(|tried| revisions::heads_of(node, tried));
+        let Some((from, to)) = revisions::heads_of(node, runs).zip(tried) else { return Ok(None) };
         Ok(self.suspects(node, failure.service.as_deref(), &from, &to)?.into_iter().next())
     }
 
@@ -139,7 +139,7 @@ impl Effects<'_> {
         let mut effects = self.commit_effects(node, from, to)?.unwrap_or_default();
         effects.retain(|effect| !effect.services.is_empty());
         if let Some(service) = service {
-            let update = rollout::FailedUpdate { node, service, from, to };
+            let update = revisions::FailedUpdate { node, service, from, to };
             effects = update.suspects(self.state, &self.state.view(), &effects)?;
         }
         let parts = effects.into_iter().flat_map(|effect| effect.parts).filter(|part| part.undone.is_none());
@@ -148,7 +148,7 @@ impl Effects<'_> {
         for (position, suspect) in suspects.iter().enumerate() {
             let repo = suspect.repo.parse().map_err(Error::internal)?;
             // Where later commits have changed the same lines, those have to be reverted first.
-            if rollout::can_revert(self.state, &self.state.view(), &repo, suspect.revision)? {
+            if revisions::can_revert(self.state, &self.state.view(), &repo, suspect.revision)? {
                 suspects[..=position].rotate_right(1);
                 break;
             }
@@ -168,7 +168,7 @@ impl Effects<'_> {
             let with = |own| Heads::from([(other.clone(), head), (repo.clone(), own)]);
             let (from, to) = (with(self.head_at(repo, revision - 1)?), with(self.head_at(repo, revision)?));
             let key = (compact(&from), compact(&to));
-            if self.known.used.get(&view, key, || rollout::is_used(&view, subcluster, &from, &to))? {
+            if self.known.used.get(&view, key, || revisions::is_used(&view, subcluster, &from, &to))? {
                 return Ok(false);
             }
         }

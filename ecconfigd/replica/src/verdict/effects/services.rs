@@ -7,10 +7,10 @@ use ec_wire::remedies::remedy_for;
 use ec_wire::verdict::{self, Lag};
 use ec_wire::{NodeHealth, RolloutNode, RolloutStage, ServiceRevisions, SubclusterRollout};
 
-use super::{Effects, Follower, Scope};
+use super::{Effects, Follower, Scope, Stages};
 use crate::entry::{NodeRecord, RepoName};
 use crate::error::{Error, Result};
-use crate::rollout;
+use crate::revisions;
 use crate::verdict::evidence::NodeEvidence;
 
 impl Effects<'_> {
@@ -39,7 +39,7 @@ impl Effects<'_> {
             // It was never installed.
             return Some(false);
         }
-        let runs = rollout::heads_of(node, runs)?;
+        let runs = revisions::heads_of(node, runs)?;
         let newest = self.state.view().target_heads(&node.subcluster);
         if runs == newest {
             return Some(true);
@@ -50,12 +50,17 @@ impl Effects<'_> {
     }
 
     /// Says which revision a service lacks, and why. `None` if it lacks none, or that is not known.
-    pub fn lag(self, follower: &Follower, service: &str) -> Result<Option<Lag>> {
+    pub fn lag(
+        self,
+        follower: &Follower,
+        service: &str,
+        stages_of: impl Fn(&RepoName, u64) -> Result<Stages>,
+    ) -> Result<Option<Lag>> {
         let Follower { node, evidence, .. } = follower;
         let view = self.state.view();
         // A service that was never installed came after the revisions that all others have accepted.
         let runs =
-            rollout::heads_of(node, evidence.runs_of(service)).or_else(|| rollout::heads_of(node, evidence.runs()));
+            revisions::heads_of(node, evidence.runs_of(service)).or_else(|| revisions::heads_of(node, evidence.runs()));
         let Some(runs) = runs else { return Ok(None) };
         let commits = self.commit_effects(node, &runs, &view.target_heads(&node.subcluster))?.unwrap_or_default();
         let changing = commits.into_iter().filter(|commit| commit.services.contains(service));
@@ -65,7 +70,7 @@ impl Effects<'_> {
 
         let repo: RepoName = first.repo.parse().map_err(Error::internal)?;
         let revision = (&repo, first.revision);
-        let stages = rollout::stages(self.state, &view, &repo, first.revision)?;
+        let stages = stages_of(&repo, first.revision)?;
         let judged = self.verdicts(std::slice::from_ref(follower), revision, &stages, Scope::Revision)?.pop();
         let (reason, remedy) = match (judged, stages.get(&node.subcluster)) {
             (None, Some(stage)) if stage.state != RolloutStage::Done => why_not_reached(stage),

@@ -11,8 +11,9 @@ use jiff::Timestamp;
 use super::Effects;
 use crate::entry::{NodeName, NodeRecord, RepoName};
 use crate::error::Result;
-use crate::rollout::{self, Heads};
-use crate::verdict::evidence::{Contacts, NodeEvidence};
+use crate::revisions::{self, Heads};
+use crate::state::View;
+use crate::verdict::evidence::{Contacts, NodeEvidence, is_cut_off};
 use crate::verdict::{self, Change, Outcome, Subject, Verdict, judge};
 
 /// How far a revision is, by subcluster.
@@ -96,7 +97,7 @@ impl Effects<'_> {
     }
 
     pub fn follower(self, node: &Arc<NodeRecord>, evidence: NodeEvidence, contacts: &Contacts) -> Follower {
-        let is_cut_off = evidence.is_silent() && rollout::is_cut_off(&self.state.view(), &node.name, contacts);
+        let is_cut_off = evidence.is_silent() && is_cut_off(&self.state.view(), &node.name, contacts);
         Follower { node: Arc::clone(node), evidence, is_cut_off }
     }
 
@@ -187,7 +188,7 @@ impl<'a> Case<'a> {
         stage: Option<&'a SubclusterRollout>,
         scope: Scope,
     ) -> Result<Self> {
-        let undone = rollout::undone_during_pause(effects.state, &effects.state.view(), subcluster, repo, revision)?;
+        let undone = revisions::undone_during_pause(effects.state, &effects.state.view(), subcluster, repo, revision)?;
         Ok(Self { effects, subcluster, repo, revision, stage, scope, undone })
     }
 
@@ -210,7 +211,7 @@ impl<'a> Case<'a> {
             ranges: [(self.repo.to_string(), (self.revision.saturating_sub(1), self.revision))].into(),
             target: view.targets_of(self.subcluster).map(|targets| targets.of(&node.name).api()),
             includes_all: impact.is_none(),
-            had_failed: rollout::had_failed(&view, node) || self.blames_other_revision(follower),
+            had_failed: had_failed(&view, node) || self.blames_other_revision(follower),
             outages: evidence.failed_before().clone(),
             stopped: self.why_stopped(node),
             ..Change::default()
@@ -233,7 +234,7 @@ impl<'a> Case<'a> {
     /// Makes a change stand for all that a node has or lacks.
     fn widen(&self, change: &mut Change, Follower { node, evidence, .. }: &Follower) {
         if evidence.is_silent() {
-            let lacking = rollout::heads_of(node, evidence.runs()).and_then(|runs| {
+            let lacking = revisions::heads_of(node, evidence.runs()).and_then(|runs| {
                 let (_, to) = self.effects.step_of(self.subcluster, self.repo, self.revision).ok()?;
                 self.effects.impacts(&[node], &runs, &to).ok()?.pop()
             });
@@ -290,4 +291,10 @@ fn waiting_for<'v>(verdict: &'v Verdict, failed: &str) -> Option<&'v str> {
     }
     let is_waiting = |outcome: &Outcome| matches!(outcome, Outcome::Blocked(_, failure) if failure.service.as_deref() == Some(failed));
     verdict.iter().find(|(_, outcome)| is_waiting(outcome)).map(|(subject, _)| subject.name())
+}
+
+/// Whether a node had failed when its ring of the running rollout began.
+fn had_failed(view: &View, node: &NodeRecord) -> bool {
+    let rollout = view.rollouts.get(&node.subcluster).and_then(|record| record.running());
+    rollout.is_some_and(|rollout| rollout.was_failing(&node.name))
 }

@@ -16,13 +16,15 @@ use ec_wire::timestamps;
 use ec_wire::units::HumanDuration;
 use ec_wire::uptime::Uptime;
 use ec_wire::{
-    EDITS_STEP, FailureCause, Head, MANUAL_STEP, NOT_PROBED, NodeFailure, NodeReport, ReportState, ServiceHealth,
-    ServiceState, Target,
+    FailureCause, Head, MANUAL_STEP, NOT_PROBED, NodeFailure, NodeReport, ReportState, ServiceHealth, ServiceState,
+    Target,
 };
 use jiff::{SignedDuration, Timestamp};
 
 use self::agent_report::{Evidence, failed_step};
+pub use crate::entry::AGENT;
 use crate::entry::{NodeName, ReportRecord};
+use crate::state::View;
 pub use ec_wire::clock::coarse;
 pub use ec_wire::text::printable;
 
@@ -31,8 +33,6 @@ pub use ec_wire::text::printable;
 pub const SILENT_AFTER: Duration = Duration::from_secs(30);
 /// An agent with a connection counts as heard at the moment at which the servers are asked. That takes less than this.
 const CONNECTED_WITHIN: Duration = Duration::from_secs(2);
-/// The program whose reports and connections count.
-pub const AGENT: &str = "agent";
 /// The servers' clocks differ a little, so a new report may seem to be so far in the future.
 const REPORT_LEAD: SignedDuration = SignedDuration::from_secs(2);
 /// The longest reason in a rollout.
@@ -157,7 +157,7 @@ impl NodeEvidence {
 
     /// The files that were edited by hand, as far as the agent reports them.
     pub fn edited(&self) -> Vec<String> {
-        self.report.as_ref().map(edited_files).unwrap_or_default()
+        self.report.as_ref().map(NodeReport::edited_files).unwrap_or_default()
     }
 
     /// The directories of the layers whose files the node's services install.
@@ -275,7 +275,7 @@ impl NodeEvidence {
         self.down().any(|(_, service)| service.state == ServiceHealth::Failing)
     }
 
-    /// Why the newest report is a failure, without a [blamed revision](crate::revision_effects::Effects::blame).
+    /// Why the newest report is a failure, without a [blamed revision](crate::verdict::effects::Effects::blame).
     pub fn failure(&self) -> Option<NodeFailure> {
         failure(self.report.as_ref()?)?;
         Some(self.evidence.failure.clone().unwrap_or_else(|| FailureCause::Other.into()))
@@ -315,9 +315,12 @@ impl NodeEvidence {
     }
 }
 
-pub(crate) fn edited_files(report: &NodeReport) -> Vec<String> {
-    let steps = report.steps.iter().filter(|step| step.step == EDITS_STEP);
-    steps.flat_map(|step| step.output.lines()).map(printable).collect()
+/// Whether a node is a member behind a proxy or gateway that has several members, all of them silent.
+pub(crate) fn is_cut_off(view: &View, node: &NodeName, contacts: &Contacts) -> bool {
+    let Some(address) = view.pool_members.get(node).and_then(|member| member.intermediary) else { return false };
+    let behind = || view.pool_members.values().filter(|member| member.intermediary == Some(address));
+    let is_silent = |node: &NodeName| contacts.ago.get(node).is_none_or(|unheard| *unheard > SILENT_AFTER);
+    behind().all(|member| is_silent(&member.node)) && behind().count() > 1
 }
 
 /// The reason of a failure, which always has one.

@@ -6,7 +6,8 @@ use config_documents::schema::outbound::AlertEvent;
 use ec_wire::name_lists::many_names;
 use ec_wire::source::SourceStatus;
 use ecconfigd_replica::entry::{ConfirmationRecord, RepoName, RevertRecord, Rollout};
-use ecconfigd_replica::rollout::{Pause, TakenAlong, was_unconfirmed, why_blocked};
+use ecconfigd_replica::revisions::was_unconfirmed;
+use ecconfigd_replica::rollout::{Pause, TakenAlong, why_blocked};
 use ecconfigd_replica::verdict::evidence::coarse;
 
 use crate::app::diagnosis::facts::{Facts, RepoFacts};
