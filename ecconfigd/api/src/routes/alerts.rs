@@ -22,7 +22,6 @@ pub(super) fn routes() -> OpenApiRouter<Arc<App>> {
 #[utoipa::path(post, path = "/api/v1/alerts/test", tag = "operations", operation_id = "sendTestAlert", responses(
     (status = 200, description = "The receiver's answer, or why there was none", body = TestAlert),
     (status = 404, description = "This server has no webhook", body = Problem, content_type = "application/problem+json"),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn send_test(State(app): State<Arc<App>>, caller: Caller) -> Result<JsonBody<TestAlert>, ApiError> {
     authorize(&caller, Action::ManageNodes)?;

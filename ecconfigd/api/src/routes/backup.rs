@@ -8,7 +8,7 @@ use axum::extract::State;
 use axum::response::Response;
 use ec_daemon::backup::{About, Encryption};
 use ec_wire::error::Chain;
-use ec_wire::{BackupRequest, Problem, X_BACKUP};
+use ec_wire::{BackupRequest, X_BACKUP};
 use ecconfigd_replica::actor::Actor;
 use ecconfigd_replica::core::Core;
 use ecconfigd_replica::entry::{AuditEvent, DiagnosisChange};
@@ -51,7 +51,6 @@ struct BackupQuery {
     params(BackupQuery), request_body = BackupRequest, responses(
     (status = 200, description = "The backup", body = String, content_type = "application/octet-stream",
         headers(("X-Backup" = String, description = "JSON: its server, its log index, and what it lacks"))),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn backup(
     State(app): State<Arc<App>>,
@@ -127,7 +126,6 @@ async fn backup(
 /// Says that the client has stored a backup.
 #[utoipa::path(post, path = "/api/v1/backup/receipt", tag = "operations", operation_id = "acknowledgeBackup", responses(
     (status = 204, description = "Noted"),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn receipt(State(app): State<Arc<App>>, caller: Caller) -> Result<StatusCode, ApiError> {
     authorize(&caller, Action::Backup)?;

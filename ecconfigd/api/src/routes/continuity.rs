@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use axum::Json as JsonBody;
 use axum::extract::State;
-use ec_wire::Problem;
 use ec_wire::continuity::{FollowedTarget, NewEpoch, RevisionContinuity, TargetContinuity};
 use ecconfigd_replica::entry::{Head, NodeName, RepoName};
 use serde::Deserialize;
@@ -28,7 +27,6 @@ pub(super) fn routes() -> OpenApiRouter<Arc<App>> {
 /// Begins a new epoch, so that nodes follow servers which went back in time. Pauses rollouts and confirmations.
 #[utoipa::path(post, path = "/api/v1/epochs", tag = "operations", operation_id = "beginEpoch", responses(
     (status = 200, description = "The epoch", body = NewEpoch),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn begin_epoch(State(app): State<Arc<App>>, caller: Caller) -> Result<JsonBody<NewEpoch>, ApiError> {
     authorize(&caller, Action::ManageNodes)?;
@@ -41,7 +39,6 @@ async fn begin_epoch(State(app): State<Arc<App>>, caller: Caller) -> Result<Json
 #[utoipa::path(post, path = "/api/v1/nodes/{node}/continuity", tag = "nodes", operation_id = "compareTarget",
     params(("node" = String, Path, description = "The node")), request_body = FollowedTarget, responses(
     (status = 200, description = "The result", body = TargetContinuity),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn of_target(
     State(app): State<Arc<App>>,
@@ -89,7 +86,6 @@ struct Seen {
 #[utoipa::path(get, path = "/api/v1/repos/{repo}/continuity", tag = "watch", operation_id = "compareRevision",
     params(("repo" = String, Path, description = "The repository"), Seen), responses(
     (status = 200, description = "The result", body = RevisionContinuity),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn of_revision(
     State(app): State<Arc<App>>,

@@ -7,7 +7,7 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::response::Response;
 use bytes::Bytes;
-use ec_wire::{DoctorLine, Problem};
+use ec_wire::DoctorLine;
 use futures::StreamExt as _;
 use http::{HeaderValue, header};
 use serde::Deserialize;
@@ -40,7 +40,6 @@ pub(crate) fn routes() -> OpenApiRouter<Arc<App>> {
 #[utoipa::path(get, path = "/api/v1/doctor", tag = "operations", operation_id = "doctor", params(DoctorQuery), responses(
     (status = 200, description = "One `DoctorLine` per line, streamed during the examination", body = DoctorLine,
         content_type = "application/x-ndjson"),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn doctor(
     State(app): State<Arc<App>>,

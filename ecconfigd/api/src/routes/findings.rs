@@ -5,9 +5,9 @@ use std::sync::Arc;
 use axum::Json as JsonBody;
 use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
+use ec_wire::AccountRole;
 use ec_wire::clock::X_CLOCK;
 use ec_wire::diagnosis::{ClusterFinding, Condition, Silence, SilenceRequest};
-use ec_wire::{AccountRole, Problem};
 use ecconfigd_replica::entry::{DiagnosisChange, MAX_SILENCE_MS, NodeName, Selector, SilenceRecord};
 use ecconfigd_replica::environment::now_ms;
 use http::StatusCode;
@@ -44,7 +44,6 @@ struct Freshness {
 /// Lists what is wrong with the cluster. An empty list means that all is well.
 #[utoipa::path(get, path = "/api/v1/findings", tag = "operations", operation_id = "listFindings", params(Freshness), responses(
     (status = 200, description = "All findings, without the details that the caller may not see", body = Vec<ClusterFinding>),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn list(
     State(app): State<Arc<App>>,
@@ -59,7 +58,6 @@ async fn list(
 /// Lists the silences that have not expired.
 #[utoipa::path(get, path = "/api/v1/silences", tag = "operations", operation_id = "listSilences", responses(
     (status = 200, description = "The silences", body = Vec<Silence>),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn silences(State(app): State<Arc<App>>, caller: Caller) -> Result<JsonBody<Vec<Silence>>, ApiError> {
     authorize(&caller, Action::Command(AccountRole::Reader))?;
@@ -72,7 +70,6 @@ async fn silences(State(app): State<Arc<App>>, caller: Caller) -> Result<JsonBod
 #[utoipa::path(put, path = "/api/v1/silences", tag = "operations", operation_id = "silence",
     request_body = SilenceRequest, responses(
     (status = 200, description = "The silence", body = Silence),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn silence(
     State(app): State<Arc<App>>,
@@ -135,7 +132,6 @@ impl Selection {
 /// Ends a silence.
 #[utoipa::path(delete, path = "/api/v1/silences", tag = "operations", operation_id = "endSilence", params(Selection), responses(
     (status = 204, description = "Ended"),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn end_silence(
     State(app): State<Arc<App>>,
@@ -151,7 +147,6 @@ async fn end_silence(
 #[utoipa::path(put, path = "/api/v1/nodes/{node}/condition", tag = "nodes", operation_id = "reportCondition",
     params(("node" = String, Path, description = "The node")), request_body = Condition, responses(
     (status = 204, description = "Stored. The header `x-clock` has the name of the server and its time in milliseconds"),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn condition(
     State(app): State<Arc<App>>,

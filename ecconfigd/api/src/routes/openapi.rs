@@ -24,6 +24,7 @@ use crate::app::App;
         license(name = "MIT OR Apache-2.0", identifier = "MIT OR Apache-2.0"),
     ),
     security(("basic" = []), ("bearer" = []), ("node" = [])),
+    components(schemas(ec_wire::Problem)),
     modifiers(&Schemes),
 )]
 struct ApiDescription;
@@ -247,6 +248,9 @@ fn add(schema: &mut Value, keywords: &Value) -> Option<()> {
     Some(())
 }
 
+/// The operations that return no problem documents.
+const ALWAYS_THERE: [&str; 5] = ["getCa", "openapi", "healthz", "metrics", "readyz"];
+
 /// Completes an operation: what its parameters look like, and which problems it can meet.
 fn complete(operation: &mut Value) {
     let mut has_query = false;
@@ -276,11 +280,11 @@ fn complete(operation: &mut Value) {
         has_body: operation.get("requestBody").is_some(),
         needs_login: operation.get("security").is_none(),
     };
-    let responses = &mut operation["responses"];
-    if responses.get("default").is_none() {
-        // A page or document that is always there.
+    if ALWAYS_THERE.iter().any(|id| operation["operationId"] == *id) {
         return;
     }
+    let responses = &mut operation["responses"];
+    responses["default"] = problem("A problem");
     for (status, _, can_occur) in PROBLEMS {
         if can_occur(&request) && responses.get(status).is_none() {
             responses[*status] = json!({ "$ref": format!("#/components/responses/{status}") });
@@ -323,10 +327,7 @@ const PROBLEMS: &[(&str, &str, CanOccur)] = &[
 fn problems() -> Value {
     let mut responses = Map::new();
     for (status, description, _) in PROBLEMS {
-        let mut response = json!({
-            "description": description,
-            "content": { "application/problem+json": { "schema": { "$ref": "#/components/schemas/Problem" } } },
-        });
+        let mut response = problem(description);
         if matches!(*status, "429" | "503" | "504") {
             let seconds = json!({ "description": "Seconds", "schema": { "type": "integer", "minimum": 1 } });
             response["headers"] = json!({ "Retry-After": seconds });
@@ -334,6 +335,13 @@ fn problems() -> Value {
         responses.insert((*status).to_owned(), response);
     }
     responses.into()
+}
+
+fn problem(description: &str) -> Value {
+    json!({
+        "description": description,
+        "content": { "application/problem+json": { "schema": { "$ref": "#/components/schemas/Problem" } } },
+    })
 }
 
 #[cfg(test)]

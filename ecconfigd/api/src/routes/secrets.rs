@@ -35,7 +35,6 @@ pub(crate) fn routes() -> OpenApiRouter<Arc<App>> {
 /// Lists the secrets of the repositories that the caller may read as a whole, without their values.
 #[utoipa::path(get, path = "/api/v1/secrets", tag = "secrets", operation_id = "listSecrets", responses(
     (status = 200, description = "The secrets", body = Vec<SecretInfo>),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn list(State(app): State<Arc<App>>, caller: Caller) -> Result<JsonBody<Vec<SecretInfo>>, ApiError> {
     let core = app.core.clone();
@@ -50,7 +49,6 @@ async fn list(State(app): State<Arc<App>>, caller: Caller) -> Result<JsonBody<Ve
     ("secret" = String, Path, description = "The name of the secret"),
 ), request_body = SecretBytes, responses(
     (status = 201, description = "The new version", body = SecretVersion),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn store(
     State(app): State<Arc<App>>,
@@ -80,7 +78,6 @@ async fn store(
     (status = 204, description = "Destroyed"),
     (status = 409, description = "`main`, a target or a pending revert uses it", body = Problem,
         content_type = "application/problem+json"),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn destroy(
     State(app): State<Arc<App>>,
@@ -100,7 +97,6 @@ async fn destroy(
     ("node" = String, Path, description = "The node"),
 ), responses(
     (status = 204, description = "Approved"),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn approve(
     State(app): State<Arc<App>>,
@@ -117,7 +113,6 @@ async fn approve(
     ("node" = String, Path, description = "The calling node"),
 ), request_body = SecretFetch, responses(
     (status = 200, description = "The value", body = SecretBytes),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn fetch(
     State(app): State<Arc<App>>,
@@ -139,7 +134,6 @@ async fn fetch(
     ("node" = String, Path, description = "The calling node"),
 ), request_body = LostSecretsRequest, responses(
     (status = 200, description = "The lost versions", body = Vec<HeldSecret>),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn lost(
     State(app): State<Arc<App>>,

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use axum::Json as JsonBody;
 use axum::extract::State;
-use ec_wire::Problem;
 use ec_wire::timeline::{Timeline, TimelineCommit, TimelineEntry};
 use ec_wire::timestamps;
 use ecconfigd_replica::core::Core;
@@ -39,7 +38,6 @@ struct TimelineQuery {
 /// findings that have ended.
 #[utoipa::path(get, path = "/api/v1/timeline", tag = "operations", operation_id = "getTimeline", params(TimelineQuery), responses(
     (status = 200, description = "Without the commits and the details that the caller may not see", body = Timeline),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn list(
     State(app): State<Arc<App>>,

@@ -9,7 +9,7 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use ec_wire::audit::Chain;
-use ec_wire::{AuditEntry, Problem, missing_entries};
+use ec_wire::{AuditEntry, missing_entries};
 use futures::StreamExt as _;
 use http::{HeaderValue, StatusCode, header};
 use serde::Deserialize;
@@ -117,7 +117,6 @@ impl ListQuery {
 /// Lists entries of the audit log, the newest first.
 #[utoipa::path(get, path = "/api/v1/audit", tag = "audit", operation_id = "listAudit", params(ListQuery), responses(
     (status = 200, description = "The entries", body = Vec<AuditEntry>),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn list(
     State(app): State<Arc<App>>,
@@ -162,7 +161,6 @@ struct ExportQuery {
 #[utoipa::path(get, path = "/api/v1/audit/export", tag = "audit", operation_id = "exportAudit", params(ExportQuery),
     responses(
     (status = 200, description = "A line of JSON for each entry", content_type = "application/x-ndjson", body = String),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn export(
     State(app): State<Arc<App>>,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use axum::extract::State;
-use ec_wire::{AuditEntry, AuditResult, Problem};
+use ec_wire::{AuditEntry, AuditResult};
 use http::StatusCode;
 use utoipa_axum::router::OpenApiRouter;
 
@@ -25,7 +25,6 @@ pub(super) fn routes() -> OpenApiRouter<Arc<App>> {
     ("name" = String, Path, description = "The login name"),
 ), responses(
     (status = 204, description = "It has the permission"),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn allow_audit(
     State(app): State<Arc<App>>,
@@ -40,7 +39,6 @@ async fn allow_audit(
     ("name" = String, Path, description = "The login name"),
 ), responses(
     (status = 204, description = "It does not have the permission"),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn forbid_audit(
     State(app): State<Arc<App>>,

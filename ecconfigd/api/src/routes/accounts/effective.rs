@@ -5,7 +5,7 @@ use std::sync::Arc;
 use axum::Json as JsonBody;
 use axum::extract::State;
 use ec_wire::logins::is_provider_account;
-use ec_wire::{AccountPermissions, EffectivePermission, Problem};
+use ec_wire::{AccountPermissions, EffectivePermission};
 use ecconfigd_replica::entry::{GrantRecord, Limits, Role};
 use ecconfigd_replica::state::Grant;
 use utoipa_axum::router::OpenApiRouter;
@@ -26,7 +26,6 @@ pub(super) fn routes() -> OpenApiRouter<Arc<App>> {
     ("name" = String, Path, description = "The login name"),
 ), responses(
     (status = 200, description = "The permissions", body = AccountPermissions),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn account_permissions(
     State(app): State<Arc<App>>,

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use axum::extract::State;
-use ec_wire::Problem;
 use http::StatusCode;
 use utoipa_axum::router::OpenApiRouter;
 
@@ -22,7 +21,6 @@ pub(super) fn routes() -> OpenApiRouter<Arc<App>> {
     ("name" = String, Path, description = "The login name"),
 ), responses(
     (status = 204, description = "It has the limit"),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn limit_to_files(
     State(app): State<Arc<App>>,
@@ -36,7 +34,6 @@ async fn limit_to_files(
 #[utoipa::path(delete, path = "/api/v1/users/{name}/files-only", tag = "accounts", operation_id = "endLimitToFiles",
     params(("name" = String, Path, description = "The login name")), responses(
     (status = 204, description = "It does not have the limit"),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn end_limit_to_files(
     State(app): State<Arc<App>>,

@@ -32,7 +32,6 @@ pub(super) fn routes() -> OpenApiRouter<Arc<App>> {
 ), responses(
     (status = 201, description = "The secret, shown once", body = InvitationCreated),
     (status = 422, description = "The account may not use a password", body = Problem, content_type = "application/problem+json"),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn invite(State(app): State<Arc<App>>, caller: Caller, Path(name): Path<String>) -> Result<Response, ApiError> {
     authorize(&caller, Action::AllAccounts)?;
@@ -50,7 +49,6 @@ async fn invite(State(app): State<Arc<App>>, caller: Caller, Path(name): Path<St
     request_body = InvitationAcceptance, responses(
     (status = 204, description = "The password is set"),
     (status = 403, description = "The invitation is not valid", body = Problem, content_type = "application/problem+json"),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn accept(
     State(app): State<Arc<App>>,

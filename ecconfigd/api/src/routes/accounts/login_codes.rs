@@ -5,7 +5,6 @@ use std::sync::Arc;
 use axum::Json as JsonBody;
 use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
-use ec_wire::Problem;
 use ec_wire::logins::is_provider_account;
 use ec_wire::logins::{CompletedLogin, LoginCode, LoginCodeRequest, LoginPoll, LoginPollRequest};
 use ecconfigd_replica::entry::rfc3339;
@@ -33,7 +32,6 @@ pub(super) fn routes() -> OpenApiRouter<Arc<App>> {
 #[utoipa::path(post, path = "/api/v1/login-codes", tag = "account", operation_id = "createLoginCode", security(()),
     request_body = LoginCodeRequest, responses(
     (status = 201, description = "The code, and the token that it makes valid", body = LoginCode),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn begin(
     State(app): State<Arc<App>>,
@@ -53,7 +51,6 @@ async fn begin(
 #[utoipa::path(post, path = "/api/v1/login-codes/poll", tag = "account", operation_id = "pollLoginCode", security(()),
     request_body = LoginPollRequest, responses(
     (status = 200, description = "The login, if it is complete", body = LoginPoll),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn poll(
     State(app): State<Arc<App>>,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use axum::Json as JsonBody;
 use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
-use ec_wire::{LoginLink, Problem};
+use ec_wire::LoginLink;
 use ecconfigd_replica::entry::rfc3339;
 use http::{Extensions, HeaderValue, StatusCode, header};
 use utoipa_axum::router::OpenApiRouter;
@@ -25,7 +25,6 @@ pub(crate) fn routes() -> OpenApiRouter<Arc<App>> {
 /// password.
 #[utoipa::path(post, path = "/api/v1/login-links", tag = "account", operation_id = "createLoginLink", responses(
     (status = 201, description = "The secret, shown once", body = LoginLink),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn login_link(State(app): State<Arc<App>>, caller: Caller, extensions: Extensions) -> Result<Response, ApiError> {
     authorize(&caller, Action::OwnAccount)?;

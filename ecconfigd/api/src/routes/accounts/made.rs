@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use axum::Json as JsonBody;
 use axum::extract::State;
-use ec_wire::Problem;
 use ec_wire::logins::MadeItem;
 use ecconfigd_replica::core::Core;
 use ecconfigd_replica::entry::{MakerRecord, MappingRecord};
@@ -27,7 +26,6 @@ pub(super) fn routes() -> OpenApiRouter<Arc<App>> {
     ("name" = String, Path, description = "The login name"),
 ), responses(
     (status = 200, description = "What still exists", body = Vec<MadeItem>),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn made(
     State(app): State<Arc<App>>,

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use axum::Json as JsonBody;
 use axum::extract::State;
-use ec_wire::Problem;
 use ec_wire::logins::{MappingInfo, MappingKind, MappingRequest};
 use ecconfigd_replica::entry::{Claim, MappingRecord};
 use http::StatusCode;
@@ -29,7 +28,6 @@ pub(super) fn routes() -> OpenApiRouter<Arc<App>> {
 /// Lists the mappings that give permissions to people at the OpenID provider.
 #[utoipa::path(get, path = "/api/v1/mappings", tag = "accounts", operation_id = "listMappings", responses(
     (status = 200, description = "The mappings", body = Vec<MappingInfo>),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn list(State(app): State<Arc<App>>, caller: Caller) -> Result<JsonBody<Vec<MappingInfo>>, ApiError> {
     authorize(&caller, Action::ListAccounts)?;
@@ -42,7 +40,6 @@ async fn list(State(app): State<Arc<App>>, caller: Caller) -> Result<JsonBody<Ve
     ("value" = String, Path, description = "The value of the claim, or the mail address"),
 ), request_body = MappingRequest, responses(
     (status = 204, description = "Stored"),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn map(
     State(app): State<Arc<App>>,
@@ -69,7 +66,6 @@ async fn map(
     ("value" = String, Path, description = "The value of the claim, or the mail address"),
 ), responses(
     (status = 204, description = "Removed"),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn unmap(
     State(app): State<Arc<App>>,

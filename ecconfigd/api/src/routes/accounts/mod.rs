@@ -57,7 +57,6 @@ pub(crate) fn routes() -> OpenApiRouter<Arc<App>> {
 /// Lists all accounts.
 #[utoipa::path(get, path = "/api/v1/users", tag = "accounts", operation_id = "listUsers", responses(
     (status = 200, description = "The accounts by name", body = Vec<UserInfo>),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn list_users(State(app): State<Arc<App>>, caller: Caller) -> Result<JsonBody<Vec<UserInfo>>, ApiError> {
     authorize(&caller, Action::ListAccounts)?;
@@ -74,7 +73,6 @@ async fn list_users(State(app): State<Arc<App>>, caller: Caller) -> Result<JsonB
 ), request_body = UserRequest, responses(
     (status = 201, description = "Created", body = UserInfo),
     (status = 409, description = "It exists already", body = Problem, content_type = "application/problem+json"),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn create_user(
     State(app): State<Arc<App>>,
@@ -111,7 +109,6 @@ async fn create_user(
     ("name" = String, Path, description = "The login name"),
 ), request_body = UserRequest, responses(
     (status = 200, description = "Changed", body = UserInfo),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn change_user(
     State(app): State<Arc<App>>,
@@ -150,7 +147,6 @@ async fn change_user(
 ), responses(
     (status = 204, description = "Removed"),
     (status = 409, description = "It is the last administrator", body = Problem, content_type = "application/problem+json"),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn remove_user(
     State(app): State<Arc<App>>,
@@ -168,7 +164,6 @@ async fn remove_user(
     ("name" = String, Path, description = "The login name"),
 ), request_body = PasswordRequest, responses(
     (status = 204, description = "Changed"),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn reset_password(
     State(app): State<Arc<App>>,
@@ -190,7 +185,6 @@ async fn reset_password(
 /// Lists the groups of accounts.
 #[utoipa::path(get, path = "/api/v1/groups", tag = "accounts", operation_id = "listGroups", responses(
     (status = 200, description = "The groups by name", body = Vec<GroupInfo>),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn list_groups(State(app): State<Arc<App>>, caller: Caller) -> Result<JsonBody<Vec<GroupInfo>>, ApiError> {
     authorize(&caller, Action::ListAccounts)?;
@@ -212,7 +206,6 @@ async fn list_groups(State(app): State<Arc<App>>, caller: Caller) -> Result<Json
     ("name" = String, Path, description = "The group"),
 ), request_body = GroupRequest, responses(
     (status = 204, description = "Stored"),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn put_group(
     State(app): State<Arc<App>>,
@@ -238,7 +231,6 @@ async fn put_group(
     ("name" = String, Path, description = "The group"),
 ), responses(
     (status = 204, description = "Removed"),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn remove_group(
     State(app): State<Arc<App>>,

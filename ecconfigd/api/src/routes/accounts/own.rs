@@ -6,7 +6,7 @@ use std::time::Duration;
 use axum::Json as JsonBody;
 use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
-use ec_wire::{PasswordRequest, Problem, TokenCreated, TokenInfo, TokenRequest, Whoami};
+use ec_wire::{PasswordRequest, TokenCreated, TokenInfo, TokenRequest, Whoami};
 use ecconfigd_replica::actor::Actor;
 use ecconfigd_replica::entry::{GrantRecord, Limits, Role, TokenRecord, rfc3339};
 use ecconfigd_replica::environment::now_ms;
@@ -43,7 +43,6 @@ pub(crate) fn routes() -> OpenApiRouter<Arc<App>> {
 /// Returns the identity that the server has authenticated.
 #[utoipa::path(get, path = "/api/v1/whoami", tag = "account", operation_id = "whoami", responses(
     (status = 200, description = "The caller", body = Whoami),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn whoami(caller: Caller) -> JsonBody<Whoami> {
     JsonBody(caller.whoami())
@@ -52,7 +51,6 @@ async fn whoami(caller: Caller) -> JsonBody<Whoami> {
 /// Lists the caller's API tokens, without their secrets; administrators and auditors get the tokens of all users.
 #[utoipa::path(get, path = "/api/v1/tokens", tag = "account", operation_id = "listTokens", responses(
     (status = 200, description = "The tokens", body = Vec<TokenInfo>),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn list(State(app): State<Arc<App>>, caller: Caller) -> Result<JsonBody<Vec<TokenInfo>>, ApiError> {
     let user = account_name(&caller)?;
@@ -66,7 +64,6 @@ async fn list(State(app): State<Arc<App>>, caller: Caller) -> Result<JsonBody<Ve
 #[utoipa::path(post, path = "/api/v1/tokens", tag = "account", operation_id = "createToken",
     request_body = TokenRequest, responses(
     (status = 201, description = "The token, shown once", body = TokenCreated),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn create(
     State(app): State<Arc<App>>,
@@ -129,7 +126,6 @@ struct RevokeQuery {
     ("id" = String, Path, description = "The token's id"), RevokeQuery,
 ), responses(
     (status = 204, description = "Revoked"),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn revoke(
     State(app): State<Arc<App>>,
@@ -156,7 +152,6 @@ async fn revoke(
 #[utoipa::path(put, path = "/api/v1/password", tag = "account", operation_id = "changePassword",
     request_body = PasswordRequest, responses(
     (status = 204, description = "Changed"),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn password(
     State(app): State<Arc<App>>,

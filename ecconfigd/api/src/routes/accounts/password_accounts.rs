@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use axum::Json as JsonBody;
 use axum::extract::State;
-use ec_wire::Problem;
 use ec_wire::logins::{PasswordAccounts, PasswordAccountsRequest};
 use http::StatusCode;
 use utoipa_axum::router::OpenApiRouter;
@@ -25,7 +24,6 @@ pub(super) fn routes() -> OpenApiRouter<Arc<App>> {
 /// Returns which accounts may log in with a password.
 #[utoipa::path(get, path = "/api/v1/password-accounts", tag = "accounts", operation_id = "listPasswordAccounts", responses(
     (status = 200, description = "The accounts", body = PasswordAccounts),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn list(State(app): State<Arc<App>>, caller: Caller) -> Result<JsonBody<PasswordAccounts>, ApiError> {
     authorize(&caller, Action::ListAccounts)?;
@@ -37,7 +35,6 @@ async fn list(State(app): State<Arc<App>>, caller: Caller) -> Result<JsonBody<Pa
 #[utoipa::path(put, path = "/api/v1/password-accounts", tag = "accounts", operation_id = "limitPasswords",
     request_body = PasswordAccountsRequest, responses(
     (status = 204, description = "Stored"),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn limit(
     State(app): State<Arc<App>>,
@@ -56,7 +53,6 @@ async fn limit(
 /// Lets all local accounts log in with a password.
 #[utoipa::path(delete, path = "/api/v1/password-accounts", tag = "accounts", operation_id = "allowAllPasswords", responses(
     (status = 204, description = "There is no limit"),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn allow_all(State(app): State<Arc<App>>, caller: Caller) -> Result<StatusCode, ApiError> {
     authorize(&caller, Action::AllAccounts)?;

@@ -6,7 +6,6 @@ use axum::Json as JsonBody;
 use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
 use ec_daemon::identity::Trusted;
-use ec_wire::Problem;
 use ec_wire::authority::{CaRotation, FinishRotationRequest, ProgramTrust, RotationStep, Trust, X_PROGRAMS};
 use ecconfigd_replica::entry::NodeName;
 use ecconfigd_replica::state::View;
@@ -29,7 +28,6 @@ pub(in crate::routes) fn routes() -> OpenApiRouter<Arc<App>> {
 #[utoipa::path(get, path = "/api/v1/trust", tag = "trust", operation_id = "getTrust", responses(
     (status = 200, description = "Whom to trust", body = Trust),
     (status = 304, description = "`If-None-Match` is the tag of the present answer, and the certificate is not due"),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn trust(State(app): State<Arc<App>>, caller: Caller, headers: HeaderMap) -> Result<Response, ApiError> {
     authorize(&caller, Action::Renew)?;
@@ -65,7 +63,6 @@ fn trust_of(app: &App, caller: &Caller) -> Trust {
 /// Returns how far the rotation of the CA has come.
 #[utoipa::path(get, path = "/api/v1/ca/rotation", tag = "trust", operation_id = "getCaRotation", responses(
     (status = 200, description = "The rotation; its step is `idle` if none runs", body = CaRotation),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn rotation(State(app): State<Arc<App>>, caller: Caller) -> Result<JsonBody<CaRotation>, ApiError> {
     authorize(&caller, Action::RotateCa)?;
@@ -76,7 +73,6 @@ async fn rotation(State(app): State<Arc<App>>, caller: Caller) -> Result<JsonBod
 /// Begins to replace the CA and the key of the secrets, unless a rotation is running.
 #[utoipa::path(post, path = "/api/v1/ca/rotation", tag = "trust", operation_id = "beginCaRotation", responses(
     (status = 200, description = "The running rotation", body = CaRotation),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn begin(State(app): State<Arc<App>>, caller: Caller) -> Result<JsonBody<CaRotation>, ApiError> {
     authorize(&caller, Action::RotateCa)?;
@@ -88,7 +84,6 @@ async fn begin(State(app): State<Arc<App>>, caller: Caller) -> Result<JsonBody<C
 #[utoipa::path(post, path = "/api/v1/ca/rotation/finish", tag = "trust", operation_id = "finishCaRotation",
     request_body = FinishRotationRequest, responses(
     (status = 200, description = "The finished rotation; `lacking` are the nodes that were cut off", body = CaRotation),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn finish(
     State(app): State<Arc<App>>,

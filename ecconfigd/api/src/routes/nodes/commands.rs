@@ -18,8 +18,7 @@ use ec_wire::ANSWER_LIMIT_BYTES;
 use ec_wire::runs::is_run;
 use ec_wire::units::HumanDuration;
 use ec_wire::{
-    AccountRole, AnswerReceipt, CommandAnswer, CommandInfo, CommandRequest, CommandState, Problem, ProgramCommand,
-    ProgramInfo,
+    AccountRole, AnswerReceipt, CommandAnswer, CommandInfo, CommandRequest, CommandState, ProgramCommand, ProgramInfo,
 };
 use ecconfigd_replica::commands::Order;
 use ecconfigd_replica::delegation::{CommandId, OF_PAGE, collect};
@@ -80,7 +79,6 @@ pub(crate) fn waiting_routes() -> OpenApiRouter<Arc<App>> {
 ), request_body = CommandRequest, responses(
     (status = 201, description = "Sent", body = CommandInfo,
         headers(("Location" = String, description = "Where the answers are read"))),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn send(
     State(app): State<Arc<App>>,
@@ -114,7 +112,6 @@ struct ListQuery {
 /// answers.
 #[utoipa::path(get, path = "/api/v1/commands", tag = "commands", operation_id = "listCommands", params(ListQuery), responses(
     (status = 200, description = "The commands", body = Vec<CommandInfo>),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn list(
     State(app): State<Arc<App>>,
@@ -140,7 +137,6 @@ async fn list(
 /// Forgets the answers of all finished commands.
 #[utoipa::path(delete, path = "/api/v1/commands", tag = "commands", operation_id = "flushCommands", responses(
     (status = 204, description = "Forgotten"),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn flush(State(app): State<Arc<App>>, caller: Caller) -> Result<StatusCode, ApiError> {
     authorize(&caller, Action::Command(AccountRole::Committer))?;
@@ -163,7 +159,6 @@ async fn flush(State(app): State<Arc<App>>, caller: Caller) -> Result<StatusCode
     (status = 200, description = "The command, or a stream of its answers", content(
         (CommandInfo = "application/json"), (String = "text/event-stream"),
     )),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn read(
     State(app): State<Arc<App>>,
@@ -202,7 +197,6 @@ pub(super) async fn answers(
     ("id" = String, Path, description = "The command's id"),
 ), responses(
     (status = 204, description = "Ended"),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn cancel(
     State(app): State<Arc<App>>,
@@ -224,7 +218,6 @@ async fn cancel(
     ("node" = String, Path, description = "The node"),
 ), request_body = CommandAnswer, responses(
     (status = 200, description = "Whether more is wanted", body = AnswerReceipt),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn answer(
     State(app): State<Arc<App>>,
@@ -241,7 +234,6 @@ async fn answer(
 /// answer.
 #[utoipa::path(get, path = "/api/v1/programs", tag = "commands", operation_id = "listPrograms", responses(
     (status = 200, description = "The programs", body = Vec<ProgramInfo>),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn list_programs(caller: Caller) -> Result<JsonBody<Vec<ProgramInfo>>, ApiError> {
     authorize(&caller, Action::ReadCluster)?;
@@ -312,12 +304,7 @@ impl App {
         authorize(caller, Action::Command(command.declaration.role))?;
         refuse_reserved(command.declaration)?;
         self.core.quorum().ensure_connected()?;
-        let timeout = match &request.timeout {
-            None => TIMEOUT,
-            Some(text) => {
-                text.parse::<HumanDuration>().map_err(|error| ApiError::new(Code::Invalid, error.to_string()))?.get()
-            }
-        };
+        let timeout = timeout_or(request.timeout.as_deref(), TIMEOUT)?;
         if timeout.is_zero() || timeout > TIMEOUT_MAX {
             return Err(ApiError::new(Code::Invalid, "timeout must be more than 0s and at most 1d"));
         }
@@ -459,4 +446,10 @@ fn answer_events(app: Arc<App>, id: CommandId, after: usize) -> impl Stream<Item
             }
         }
     })
+}
+
+/// Parses the `timeout` of a request.
+pub(crate) fn timeout_or(text: Option<&str>, default: Duration) -> Result<Duration, ApiError> {
+    let Some(text) = text else { return Ok(default) };
+    text.parse().map(HumanDuration::get).map_err(|error| ApiError::new(Code::Invalid, error.to_string()))
 }

@@ -47,7 +47,6 @@ pub(crate) fn routes() -> OpenApiRouter<Arc<App>> {
     ), headers(("X-Revision" = u64, description = "The revision of the subcluster's repository"))),
     (status = 422, description = "A layer cannot be read: `findings` says where", body = Problem,
         content_type = "application/problem+json"),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn effective(
     State(app): State<Arc<App>>,

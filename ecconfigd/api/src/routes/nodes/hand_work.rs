@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use axum::Json as JsonBody;
 use axum::extract::State;
-use ec_wire::Problem;
 use ec_wire::hand_work::{HandFile, HandWork, HandWorkQuery};
 use ec_wire::text::shell_word;
 use ecconfigd_replica::entry::{NodeName, RepoName};
@@ -38,7 +37,6 @@ pub(super) fn routes() -> OpenApiRouter<Arc<App>> {
     ("node" = String, Path, description = "The node"),
 ), request_body = HandWorkQuery, responses(
     (status = 200, description = "The differences of each service", body = Vec<HandWork>),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn read(
     State(app): State<Arc<App>>,

@@ -30,7 +30,6 @@ pub(crate) fn routes() -> OpenApiRouter<Arc<App>> {
 /// Lists the one-time tokens that are neither used nor expired, and the tokens of pools, without their secrets.
 #[utoipa::path(get, path = "/api/v1/node-tokens", tag = "trust", operation_id = "listNodeTokens", responses(
     (status = 200, description = "The tokens", body = Vec<NodeTokenInfo>),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn list(State(app): State<Arc<App>>, caller: Caller) -> Result<JsonBody<Vec<NodeTokenInfo>>, ApiError> {
     authorize(&caller, Action::ManageJoinTokens)?;
@@ -45,7 +44,6 @@ async fn list(State(app): State<Arc<App>>, caller: Caller) -> Result<JsonBody<Ve
     ("id" = String, Path, description = "The token's id"),
 ), responses(
     (status = 204, description = "Revoked"),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn revoke(State(app): State<Arc<App>>, caller: Caller, Path(id): Path<String>) -> Result<StatusCode, ApiError> {
     authorize(&caller, Action::ManageJoinTokens)?;
@@ -65,7 +63,6 @@ async fn revoke(State(app): State<Arc<App>>, caller: Caller, Path(id): Path<Stri
     request_body = JoinNameRequest, responses(
     (status = 200, description = "The name, if the token has one", body = JoinName),
     (status = 403, description = "The token is not valid", body = Problem, content_type = "application/problem+json"),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn join_name(
     State(app): State<Arc<App>>,

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use axum::Json as JsonBody;
 use axum::extract::State;
+use ec_wire::AccountRole;
 use ec_wire::maintenance::{Maintenance, MaintenanceLock};
-use ec_wire::{AccountRole, Problem};
 use ecconfigd_replica::entry::NodeName;
 use utoipa_axum::router::OpenApiRouter;
 
@@ -24,7 +24,6 @@ pub(in crate::routes) fn routes() -> OpenApiRouter<Arc<App>> {
 /// Returns the lock for maintenance, with the progress of its holder.
 #[utoipa::path(get, path = "/api/v1/maintenance", tag = "nodes", operation_id = "getMaintenance", responses(
     (status = 200, description = "The lock", body = MaintenanceLock),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn read(State(app): State<Arc<App>>, caller: Caller) -> Result<JsonBody<MaintenanceLock>, ApiError> {
     // A failure quotes the output of a command.
@@ -36,7 +35,6 @@ async fn read(State(app): State<Arc<App>>, caller: Caller) -> Result<JsonBody<Ma
 #[utoipa::path(put, path = "/api/v1/maintenance", tag = "nodes", operation_id = "setMaintenance",
     request_body = MaintenanceLock, responses(
     (status = 200, description = "The new lock", body = MaintenanceLock),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn write(
     State(app): State<Arc<App>>,

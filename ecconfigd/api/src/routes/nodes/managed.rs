@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use axum::Json as JsonBody;
 use axum::extract::State;
-use ec_wire::Problem;
 use ec_wire::managed::{Clearance, ClearanceRequest, FirstFacts};
 use ecconfigd_replica::entry::{Head, NodeName, RepoName};
 use utoipa_axum::router::OpenApiRouter;
@@ -27,7 +26,6 @@ pub(in crate::routes) fn routes() -> OpenApiRouter<Arc<App>> {
 #[utoipa::path(post, path = "/api/v1/nodes/{node}/clearance", tag = "nodes", operation_id = "getClearance",
     params(("node" = String, Path, description = "The node")), request_body = ClearanceRequest, responses(
     (status = 200, description = "The files", body = Clearance),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn clearance(
     State(app): State<Arc<App>>,
@@ -55,7 +53,6 @@ async fn clearance(
 #[utoipa::path(get, path = "/api/v1/nodes/{node}/services", tag = "nodes", operation_id = "listServiceNames",
     params(("node" = String, Path, description = "The node")), responses(
     (status = 200, description = "The names", body = Vec<String>),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn service_names(
     State(app): State<Arc<App>>,
@@ -73,7 +70,6 @@ async fn service_names(
 #[utoipa::path(post, path = "/api/v1/nodes/{node}/facts", tag = "nodes", operation_id = "commitFirstFacts",
     params(("node" = String, Path, description = "The node")), request_body = FirstFacts, responses(
     (status = 200, description = "Whether that has made a revision", body = bool, content_type = "application/json"),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn first_facts(
     State(app): State<Arc<App>>,

@@ -66,7 +66,6 @@ pub(crate) fn routes() -> OpenApiRouter<Arc<App>> {
 /// Returns the Raft group as this server sees it.
 #[utoipa::path(get, path = "/api/v1/cluster", tag = "nodes", operation_id = "getCluster", responses(
     (status = 200, description = "Members, leader, applied state", body = ClusterInfo),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn cluster_info(State(app): State<Arc<App>>, caller: Caller) -> Result<JsonBody<ClusterInfo>, ApiError> {
     authorize(&caller, Action::ReadCluster)?;
@@ -97,7 +96,6 @@ async fn cluster_info(State(app): State<Arc<App>>, caller: Caller) -> Result<Jso
 /// Queries the present state of every member of the Raft group.
 #[utoipa::path(get, path = "/api/v1/cluster/members", tag = "nodes", operation_id = "listMembers", responses(
     (status = 200, description = "The members", body = Vec<MemberState>),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn member_states(State(app): State<Arc<App>>, caller: Caller) -> Result<JsonBody<Vec<MemberState>>, ApiError> {
     authorize(&caller, Action::ReadCluster)?;
@@ -120,7 +118,6 @@ struct Details {
 #[utoipa::path(get, path = "/api/v1/nodes", tag = "nodes", operation_id = "listNodes", params(MinRevision, Details), responses(
     (status = 200, description = "The nodes by name", body = Vec<NodeInfo>,
         headers(("X-Revision" = u64, description = "The revision of global, whose cluster.toml was read"))),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn list(
     State(app): State<Arc<App>>,
@@ -138,7 +135,6 @@ async fn list(
 ), responses(
     (status = 200, description = "The node", body = NodeInfo,
         headers(("X-Revision" = u64, description = "The revision of global, whose cluster.toml was read"))),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn node(
     State(app): State<Arc<App>>,
@@ -160,7 +156,6 @@ async fn node(
 ), responses(
     (status = 204, description = "The agent was asked"),
     (status = 409, description = "The agent is not connected", body = Problem, content_type = "application/problem+json"),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn retry(
     State(app): State<Arc<App>>,
@@ -189,7 +184,6 @@ async fn retry(
     ("node" = String, Path, description = "The member"),
 ), responses(
     (status = 204, description = "Recorded"),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn promote(
     State(app): State<Arc<App>>,
@@ -207,7 +201,6 @@ async fn promote(
     ("node" = String, Path, description = "The member"),
 ), responses(
     (status = 204, description = "Recorded"),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn demote(
     State(app): State<Arc<App>>,
@@ -225,7 +218,6 @@ async fn demote(
     ("node" = String, Path, description = "The node"),
 ), responses(
     (status = 204, description = "The node is no member in global/cluster.toml"),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn leave_duravip(
     State(app): State<Arc<App>>,
@@ -244,7 +236,6 @@ async fn leave_duravip(
     ("node" = String, Path, description = "The node"),
 ), responses(
     (status = 204, description = "Removed"),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn remove(
     State(app): State<Arc<App>>,

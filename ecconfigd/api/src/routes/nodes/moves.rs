@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use axum::Json as JsonBody;
 use axum::extract::State;
-use ec_wire::Problem;
 use ec_wire::moves::{MoveRequest, MovedNode};
 use ecconfigd_replica::entry::{BadName, NodeName, RepoName};
 use ecconfigd_replica::verdict::evidence::AGENT;
@@ -32,7 +31,6 @@ pub(super) fn routes() -> OpenApiRouter<Arc<App>> {
     ("node" = String, Path, description = "The node"),
 ), request_body = MoveRequest, responses(
     (status = 200, description = "Moved", body = MovedNode),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn move_node(
     State(app): State<Arc<App>>,

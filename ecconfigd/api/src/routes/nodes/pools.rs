@@ -9,10 +9,10 @@ use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
 use config_documents::schema::values::Network;
 use ec_daemon::identity::JoinToken;
+use ec_wire::EnrollResponse;
 use ec_wire::names::{MAX_NAME, node_name_error};
 use ec_wire::pools::{MEMBER_SUFFIX_BYTES, PoolEnrollRequest, PoolTokenRequest, PoolTokenResponse};
 use ec_wire::units::HumanDuration;
-use ec_wire::{EnrollResponse, Problem};
 use ecconfigd_replica::actor::Actor;
 use ecconfigd_replica::certificates::peer_of;
 use ecconfigd_replica::entry::{NodeName, PoolTerms, PoolToken, RepoName, rfc3339};
@@ -49,7 +49,6 @@ pub(crate) fn routes() -> OpenApiRouter<Arc<App>> {
 #[utoipa::path(post, path = "/api/v1/pools/{pool}/tokens", tag = "trust", operation_id = "createPoolToken",
     params(("pool" = String, Path, description = "The pool")), request_body = PoolTokenRequest, responses(
     (status = 201, description = "The token, shown once", body = PoolTokenResponse),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn create_token(
     State(app): State<Arc<App>>,
@@ -95,7 +94,6 @@ async fn create_token(
 #[utoipa::path(post, path = "/api/v1/pool-members", tag = "trust", operation_id = "enrollInPool", security(()),
     request_body = PoolEnrollRequest, responses(
     (status = 200, description = "The certificate, which has the node's name", body = EnrollResponse),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn enroll(
     State(app): State<Arc<App>>,

@@ -7,7 +7,7 @@ use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
 use config_plan::lookup::Found;
 use config_plan::{PlanError, Planner, Usage};
-use ec_wire::{Problem, RenderedFile};
+use ec_wire::RenderedFile;
 use ecconfigd_replica::entry::{NodeName, RepoName};
 use http::{HeaderValue, header};
 use utoipa_axum::router::OpenApiRouter;
@@ -32,7 +32,6 @@ pub(crate) fn routes() -> OpenApiRouter<Arc<App>> {
 ), responses(
     (status = 200, description = "The files by name", body = Vec<RenderedFile>,
         headers(("X-Revision" = u64, description = "The revision of the subcluster's repository"))),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn list(
     State(app): State<Arc<App>>,
@@ -70,7 +69,6 @@ async fn list(
     MinRevision,
 ), responses(
     (status = 200, description = "The file", content((Vec<u8> = "application/octet-stream"), (String = "text/plain"))),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn file(
     State(app): State<Arc<App>>,

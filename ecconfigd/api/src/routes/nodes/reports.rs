@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use axum::Json as JsonBody;
 use axum::extract::State;
+use ec_wire::NodeReport;
 use ec_wire::node_specs::NodeSpecs;
 use ec_wire::report::Report;
 use ec_wire::spec::{Declarations, has_plain_names};
-use ec_wire::{NodeReport, Problem};
 use ecconfigd_replica::entry::{NodeName, RepoName, ReportRecord, rfc3339};
 use ecconfigd_replica::environment::now_ms;
 use ecconfigd_replica::verdict::evidence::AGENT;
@@ -43,7 +43,6 @@ pub(super) fn routes() -> OpenApiRouter<Arc<App>> {
     ("node" = String, Path, description = "The node"),
 ), request_body = NodeReport, responses(
     (status = 204, description = "Stored"),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn report(
     State(app): State<Arc<App>>,
@@ -68,7 +67,6 @@ async fn report(
     ("node" = String, Path, description = "The node"),
 ), request_body = Report, responses(
     (status = 204, description = "Stored"),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn agent_report(
     State(app): State<Arc<App>>,
@@ -116,7 +114,6 @@ struct SpecsQuery {
     SpecsQuery,
 ), responses(
     (status = 200, description = "The nodes by name", body = NodeSpecs),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn specs(
     State(app): State<Arc<App>>,

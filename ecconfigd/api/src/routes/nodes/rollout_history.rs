@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::State;
-use ec_wire::{NodeCounts, NodeHealth, Problem, RolloutNode, RolloutSummary};
+use ec_wire::{NodeCounts, NodeHealth, RolloutNode, RolloutSummary};
 use ecconfigd_replica::entry::RepoName;
 use ecconfigd_replica::verdict::effects::Scope;
 use serde::Deserialize;
@@ -39,7 +39,6 @@ struct Details {
 #[utoipa::path(get, path = "/api/v1/repos/{repo}/rollouts", tag = "nodes", operation_id = "listRollouts",
     params(("repo" = String, Path, description = "The repository"), Range, Details), responses(
     (status = 200, description = "The revisions, newest first", body = Vec<RolloutSummary>),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn list(
     State(app): State<Arc<App>>,

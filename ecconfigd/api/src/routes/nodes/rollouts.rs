@@ -79,7 +79,6 @@ pub(crate) fn routes() -> OpenApiRouter<Arc<App>> {
     (status = 200, description = "The nodes, or a stream of them", content(
         (Rollout = "application/json"), (String = "text/event-stream"),
     )),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn rollout(
     State(app): State<Arc<App>>,
@@ -393,7 +392,6 @@ pub(crate) fn commands() -> OpenApiRouter<Arc<App>> {
     params(("repo" = String, Path, description = "The repository")), request_body = RolloutRequest, responses(
     (status = 204, description = "Done"),
     (status = 409, description = "No rollout is running", body = Problem, content_type = "application/problem+json"),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn change_rollout(
     State(app): State<Arc<App>>,
@@ -426,7 +424,6 @@ async fn change_rollout(
     params(("repo" = String, Path, description = "The repository")), request_body = ConfirmRequest, responses(
     (status = 200, description = "Confirmed", body = ConfirmResponse),
     (status = 409, description = "No commit waits for it", body = Problem, content_type = "application/problem+json"),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn confirm(
     State(app): State<Arc<App>>,

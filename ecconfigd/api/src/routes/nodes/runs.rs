@@ -13,9 +13,9 @@ use axum::Json as JsonBody;
 use axum::extract::State;
 use axum::response::Response;
 use config_documents::hint::nearest;
+use ec_wire::CommandInfo;
 use ec_wire::name_lists::many_names;
 use ec_wire::runs::{self, OfferedCommand, RunCaller, RunOrder, RunRequest, RunStarted};
-use ec_wire::{CommandInfo, Problem};
 use ecconfigd_replica::commands::{Declared, Offer};
 use ecconfigd_replica::delegation::CommandId;
 use ecconfigd_replica::entry::{NodeName, NodeRecord, RepoName};
@@ -64,7 +64,6 @@ struct Selection<'a> {
 /// A caller that may not read the repositories gets only the commands that it may run.
 #[utoipa::path(get, path = "/api/v1/service-commands", tag = "commands", operation_id = "listServiceCommands", params(ListQuery), responses(
     (status = 200, description = "The commands, by service and name", body = Vec<OfferedCommand>),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn list(
     State(app): State<Arc<App>>,
@@ -86,7 +85,6 @@ async fn list(
 #[utoipa::path(post, path = "/api/v1/runs", tag = "commands", operation_id = "startRun", request_body = RunRequest, responses(
     (status = 201, description = "Sent", body = RunStarted),
     (status = 200, description = "A dry run: it would be sent", body = RunStarted),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn start(
     State(app): State<Arc<App>>,
@@ -128,7 +126,6 @@ async fn start(
     (status = 200, description = "The run, or a stream of its output", content(
         (CommandInfo = "application/json"), (String = "text/event-stream"),
     )),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn read(
     State(app): State<Arc<App>>,

@@ -18,7 +18,7 @@ use ec_wire::error::Chain;
 use ec_wire::timestamps;
 use ec_wire::version;
 use ec_wire::{
-    EnrollRequest, EnrollResponse, JoinRequest, JoinResponse, NodeRole, NodeTokenRequest, NodeTokenResponse, Problem,
+    EnrollRequest, EnrollResponse, JoinRequest, JoinResponse, NodeRole, NodeTokenRequest, NodeTokenResponse,
     ReissueRequest, RenewRequest, RenewResponse,
 };
 use ecconfigd_replica::actor::Actor;
@@ -63,7 +63,6 @@ pub(crate) fn routes() -> OpenApiRouter<Arc<App>> {
 #[utoipa::path(post, path = "/api/v1/node-tokens", tag = "trust", operation_id = "createNodeToken",
     request_body = NodeTokenRequest, responses(
     (status = 201, description = "The token, shown once", body = NodeTokenResponse),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn node_token(
     State(app): State<Arc<App>>,
@@ -132,7 +131,6 @@ fn new_token(
     ("node" = String, Path, description = "The member to replace"),
 ), responses(
     (status = 201, description = "The token, shown once", body = NodeTokenResponse),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn replace(
     State(app): State<Arc<App>>,
@@ -157,7 +155,6 @@ async fn replace(
 #[utoipa::path(post, path = "/api/v1/enroll", tag = "trust", operation_id = "enroll", security(()),
     request_body = EnrollRequest, responses(
     (status = 200, description = "The certificate", body = EnrollResponse),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn enroll(
     State(app): State<Arc<App>>,
@@ -187,7 +184,6 @@ async fn enroll(
 #[utoipa::path(post, path = "/api/v1/join", tag = "trust", operation_id = "join", security(()),
     request_body = JoinRequest, responses(
     (status = 200, description = "The certificate, and the member's id in the Raft group", body = JoinResponse),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn join(
     State(app): State<Arc<App>>,
@@ -236,7 +232,6 @@ fn program(headers: &HeaderMap) -> &str {
 #[utoipa::path(post, path = "/api/v1/renew", tag = "trust", operation_id = "renew",
     request_body = RenewRequest, responses(
     (status = 200, description = "The certificate", body = RenewResponse),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn renew(
     State(app): State<Arc<App>>,
@@ -250,7 +245,6 @@ async fn renew(
 /// no server.
 #[utoipa::path(get, path = "/api/v1/certificate-names", tag = "trust", operation_id = "getCertificateNames", responses(
     (status = 200, description = "The names", body = Vec<String>),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn certificate_names(State(app): State<Arc<App>>, caller: Caller) -> Result<JsonBody<Vec<String>>, ApiError> {
     let (node, role) = renewing_node(&caller)?;
@@ -274,7 +268,6 @@ fn renewing_node(caller: &Caller) -> Result<(&NodeName, NodeRole), ApiError> {
 #[utoipa::path(post, path = "/api/v1/reissue", tag = "trust", operation_id = "reissue", security(()),
     request_body = ReissueRequest, responses(
     (status = 200, description = "The certificate", body = RenewResponse),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn reissue(
     State(app): State<Arc<App>>,

@@ -59,7 +59,6 @@ pub(super) struct Range {
 #[utoipa::path(get, path = "/api/v1/repos/{repo}/reverts", tag = "nodes", operation_id = "listReverts",
     params(("repo" = String, Path, description = "The repository"), Range), responses(
     (status = 200, description = "The reverts, oldest first", body = Vec<Revert>),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn reverts(
     State(app): State<Arc<App>>,
@@ -82,7 +81,6 @@ async fn reverts(
 #[utoipa::path(get, path = "/api/v1/repos/{repo}/stops", tag = "nodes", operation_id = "listStops",
     params(("repo" = String, Path, description = "The repository")), responses(
     (status = 200, description = "The revisions with their reasons, oldest first", body = Vec<Stop>),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn stops(
     State(app): State<Arc<App>>,
@@ -108,7 +106,6 @@ async fn stops(
 #[utoipa::path(get, path = "/api/v1/repos/{repo}/own-reverts", tag = "nodes", operation_id = "listOwnReverts",
     params(("repo" = String, Path, description = "The repository"), Range), responses(
     (status = 200, description = "The revisions, oldest first", body = Vec<OwnRevert>),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn own_reverts(
     State(app): State<Arc<App>>,
@@ -137,7 +134,6 @@ async fn own_reverts(
 #[utoipa::path(post, path = "/api/v1/nodes/{node}/changes", tag = "nodes", operation_id = "listNodeChanges",
     params(("node" = String, Path, description = "The node")), request_body = ChangesRequest, responses(
     (status = 200, description = "The commits", body = NodeChanges),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn changes(
     State(app): State<Arc<App>>,
@@ -160,7 +156,6 @@ async fn changes(
     params(("repo" = String, Path, description = "The repository")), request_body = AbortRequest, responses(
     (status = 200, description = "What is reverted", body = Aborted),
     (status = 409, description = "There is nothing to abort, or several things", body = Problem, content_type = "application/problem+json"),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn abort(
     State(app): State<Arc<App>>,
@@ -203,7 +198,6 @@ async fn abort(
     ), responses(
     (status = 204, description = "Done, or no running rollout brings the revision"),
     (status = 409, description = "The rollout brings more than reverts", body = Problem, content_type = "application/problem+json"),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn skip_holds(
     State(app): State<Arc<App>>,
@@ -222,7 +216,6 @@ async fn skip_holds(
 #[utoipa::path(post, path = "/api/v1/confirm", tag = "commits", operation_id = "confirmOwn", responses(
     (status = 200, description = "Confirmed", body = ConfirmedCommit),
     (status = 409, description = "No commit waits, or several do", body = Problem, content_type = "application/problem+json"),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn confirm_own(State(app): State<Arc<App>>, caller: Caller) -> Result<JsonBody<ConfirmedCommit>, ApiError> {
     let may_commit = |repo: &RepoName| authorize(&caller, Action::Commit(repo)).is_ok();
@@ -247,7 +240,6 @@ async fn confirm_own(State(app): State<Arc<App>>, caller: Caller) -> Result<Json
 #[utoipa::path(get, path = "/api/v1/nodes/{node}/reach", tag = "nodes", operation_id = "reachMember",
     params(("node" = String, Path, description = "The member")), responses(
     (status = 200, description = "The result", body = Reach),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn reach(
     State(app): State<Arc<App>>,

@@ -74,7 +74,6 @@ struct Delivery {
         content_type = "application/problem+json"),
     (status = 422, description = "The gate refuses: `findings` is a list of `{file, line, message}`", body = Problem,
         content_type = "application/problem+json"),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn commit_one(
     State(app): State<Arc<App>>,
@@ -104,7 +103,6 @@ async fn commit_one(
         content_type = "application/problem+json"),
     (status = 422, description = "The gate refuses: `findings` is a list of `{repo, file, line, message}`", body = Problem,
         content_type = "application/problem+json"),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn commit_several(
     State(app): State<Arc<App>>,

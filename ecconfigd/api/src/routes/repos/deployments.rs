@@ -66,7 +66,6 @@ struct DeployQuery {
         content_type = "application/problem+json"),
     (status = 422, description = "It is refused: `findings` has the reasons", body = Problem,
         content_type = "application/problem+json"),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn deploy(
     State(app): State<Arc<App>>,
@@ -103,7 +102,6 @@ async fn deploy(
     operation_id = "previewDeployment", params(("repo" = String, Path, description = "The repository")),
     request_body = DeployRequest, responses(
     (status = 200, description = "What the deployment would do", body = DeploymentPreview),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn preview_deployment(
     State(app): State<Arc<App>>,
@@ -132,7 +130,6 @@ async fn preview_deployment(
 #[utoipa::path(post, path = "/api/v1/repos/{repo}/deployments/check", tag = "sources",
     operation_id = "checkDeployment", params(("repo" = String, Path, description = "The repository")), responses(
     (status = 200, description = "The repository and its nodes", body = SourceStatus),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn check_deployment(
     State(app): State<Arc<App>>,

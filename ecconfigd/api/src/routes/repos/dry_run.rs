@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use axum::Json as JsonBody;
 use axum::extract::State;
-use ec_wire::{CommitRequest, DryRun, Problem};
+use ec_wire::{CommitRequest, DryRun};
 use ecconfigd_replica::commit;
 use ecconfigd_replica::entry::{NodeName, RepoName};
 use serde::Deserialize;
@@ -39,7 +39,6 @@ struct DryRunQuery {
     ("repo" = String, Path, description = "The repository"), DryRunQuery,
 ), request_body = CommitRequest, responses(
     (status = 200, description = "What the commit would do", body = DryRun),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn dry_run(
     State(app): State<Arc<App>>,

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use axum::Json as JsonBody;
 use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
-use ec_wire::{EntryKind, Problem, TreeEntry};
+use ec_wire::{EntryKind, TreeEntry};
 use ecconfigd_replica::entry::RepoName;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use repos::{Entry, Mode, Oid, Reader, RepoPath};
@@ -60,7 +60,6 @@ pub(crate) fn repo_path(text: &str) -> Result<RepoPath, ApiError> {
         ("ETag" = String, description = "The blob's id"),
     )),
     (status = 304, description = "The file's blob is one of those in If-None-Match"),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn file(
     State(app): State<Arc<App>>,
@@ -170,7 +169,6 @@ struct Listing {
 ), responses(
     (status = 200, description = "The entries in order", body = Vec<TreeEntry>,
         headers(("X-Revision" = u64, description = "The revision that was read"))),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn tree(
     State(app): State<Arc<App>>,
@@ -190,7 +188,6 @@ async fn tree(
 ), responses(
     (status = 200, description = "The entries in order", body = Vec<TreeEntry>,
         headers(("X-Revision" = u64, description = "The revision that was read"))),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn root(
     State(app): State<Arc<App>>,

@@ -7,9 +7,7 @@ use axum::Json as JsonBody;
 use axum::extract::State;
 use axum::response::Response;
 use ec_wire::units::HumanSize;
-use ec_wire::{
-    Blame, BlamedLines, ChangeStatus, CommitDetail, Diff, DiffEntry, DiffSide, LogEntry, Problem, RevisionSpec,
-};
+use ec_wire::{Blame, BlamedLines, ChangeStatus, CommitDetail, Diff, DiffEntry, DiffSide, LogEntry, RevisionSpec};
 use ecconfigd_replica::entry::RepoName;
 use http::{HeaderMap, HeaderValue, header};
 use repos::{BlamedLine, Change, CommitInfo, LogOptions, Mode, Oid, Patch, PatchOptions, Reader, RepoPath, Signature};
@@ -75,7 +73,6 @@ struct LogQuery {
 ), responses(
     (status = 200, description = "The commits", body = Vec<LogEntry>,
         headers(("X-Revision" = u64, description = "The revision that the log begins at"))),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn log(
     State(app): State<Arc<App>>,
@@ -112,7 +109,6 @@ async fn log(
 ), responses(
     (status = 200, description = "The lines and their commits", body = Blame,
         headers(("X-Revision" = u64, description = "The revision that was read"))),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn blame(
     State(app): State<Arc<App>>,
@@ -206,7 +202,6 @@ struct DiffQuery {
     (status = 200, description = "The difference", content(
         (Diff = "application/json"), (String = "text/x-diff"),
     ), headers(("X-Revision" = u64, description = "The newer revision"))),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn diff(
     State(app): State<Arc<App>>,
@@ -292,7 +287,6 @@ fn changed(change: &Change) -> DiffEntry {
 ), responses(
     (status = 200, description = "The commit", body = CommitDetail,
         headers(("X-Revision" = u64, description = "The commit's revision"))),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn commit(
     State(app): State<Arc<App>>,

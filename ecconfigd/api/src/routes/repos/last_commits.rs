@@ -6,7 +6,7 @@ use std::sync::Arc;
 use axum::Json as JsonBody;
 use axum::extract::State;
 use axum::response::Response;
-use ec_wire::{LogEntry, Problem};
+use ec_wire::LogEntry;
 use ecconfigd_replica::entry::RepoName;
 use repos::{Mode, Oid, Reader, RepoPath};
 use serde::{Deserialize, Serialize};
@@ -58,7 +58,6 @@ struct LastCommitsQuery {
 ), responses(
     (status = 200, description = "The entries and their commits", body = LastCommits,
         headers(("X-Revision" = u64, description = "The revision that was read"))),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn last_commits(
     State(app): State<Arc<App>>,

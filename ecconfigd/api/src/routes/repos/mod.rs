@@ -60,7 +60,6 @@ pub(crate) struct MinRevision {
 /// Lists the repositories that the caller may read.
 #[utoipa::path(get, path = "/api/v1/repos", tag = "repositories", operation_id = "listRepos", responses(
     (status = 200, description = "The repositories by name", body = Vec<RepoInfo>),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn list(State(app): State<Arc<App>>, caller: Caller) -> JsonBody<Vec<RepoInfo>> {
     let repos = app.core.repos().all();
@@ -80,7 +79,6 @@ async fn list(State(app): State<Arc<App>>, caller: Caller) -> JsonBody<Vec<RepoI
 ), request_body = CreateRepo, responses(
     (status = 201, description = "Created, at revision 1, or 0 if it is empty", body = RepoInfo),
     (status = 409, description = "It exists already", body = Problem, content_type = "application/problem+json"),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn create(
     State(app): State<Arc<App>>,
@@ -125,7 +123,6 @@ async fn global_refuses_keys(app: &App) -> Result<bool, ApiError> {
     params(("repo" = String, Path, description = "The repository"), MinRevision), responses(
     (status = 200, description = "Revision and commit", body = Head,
         headers(("X-Revision" = u64, description = "The revision"))),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn head(
     State(app): State<Arc<App>>,
@@ -151,7 +148,6 @@ async fn head(
     params(("repo" = String, Path, description = "The repository"), MinRevision), responses(
     (status = 200, description = "The refs by name", body = Vec<RefInfo>,
         headers(("X-Revision" = u64, description = "The revision of main"))),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn refs(
     State(app): State<Arc<App>>,

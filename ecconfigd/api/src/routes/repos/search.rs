@@ -7,7 +7,6 @@ use std::sync::Arc;
 use axum::Json as JsonBody;
 use axum::extract::State;
 use axum::response::Response;
-use ec_wire::Problem;
 use ecconfigd_replica::entry::RepoName;
 use repos::{Entry, Reader};
 use serde::{Deserialize, Serialize};
@@ -83,7 +82,6 @@ struct SearchQuery {
 ), responses(
     (status = 200, description = "Up to 50 files with their lines", body = SearchResult,
         headers(("X-Revision" = u64, description = "The revision that was read"))),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn search(
     State(app): State<Arc<App>>,

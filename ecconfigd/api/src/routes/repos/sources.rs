@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use axum::Json as JsonBody;
 use axum::extract::State;
-use ec_wire::Problem;
 use ec_wire::source::{SourceRequest, SourceStatus};
 use ecconfigd_replica::entry::RepoName;
 use http::StatusCode;
@@ -29,7 +28,6 @@ pub(crate) fn routes() -> OpenApiRouter<Arc<App>> {
 /// Lists the repositories that were deployed or have a source, of those that the caller may read entirely.
 #[utoipa::path(get, path = "/api/v1/sources", tag = "sources", operation_id = "listSources", responses(
     (status = 200, description = "The repositories by name", body = Vec<SourceStatus>),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn list_sources(State(app): State<Arc<App>>, caller: Caller) -> Result<JsonBody<Vec<SourceStatus>>, ApiError> {
     let mut repos: Vec<RepoName> = app.core.repos().all().into_iter().map(|(name, _)| name).collect();
@@ -42,7 +40,6 @@ async fn list_sources(State(app): State<Arc<App>>, caller: Caller) -> Result<Jso
 #[utoipa::path(put, path = "/api/v1/repos/{repo}/source", tag = "sources", operation_id = "setSource",
     params(("repo" = String, Path, description = "The repository")), request_body = SourceRequest, responses(
     (status = 204, description = "Set"),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn set_source(
     State(app): State<Arc<App>>,
@@ -71,7 +68,6 @@ async fn set_source(
 #[utoipa::path(delete, path = "/api/v1/repos/{repo}/source", tag = "sources", operation_id = "unsetSource",
     params(("repo" = String, Path, description = "The repository")), responses(
     (status = 204, description = "Unset"),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn unset_source(
     State(app): State<Arc<App>>,

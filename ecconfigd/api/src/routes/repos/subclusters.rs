@@ -37,7 +37,6 @@ pub(crate) fn routes() -> OpenApiRouter<Arc<App>> {
 #[utoipa::path(post, path = "/api/v1/repos/{repo}/freeze", tag = "subclusters", operation_id = "freezeRepo",
     params(("repo" = String, Path, description = "The repository")), responses(
     (status = 200, description = "Frozen", body = RepoInfo),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn freeze(State(app): State<Arc<App>>, caller: Caller, Path(repo): Path<RepoName>) -> Result<Response, ApiError> {
     set_frozen(&app, &caller, &repo, true).await
@@ -47,7 +46,6 @@ async fn freeze(State(app): State<Arc<App>>, caller: Caller, Path(repo): Path<Re
 #[utoipa::path(post, path = "/api/v1/repos/{repo}/thaw", tag = "subclusters", operation_id = "thawRepo",
     params(("repo" = String, Path, description = "The repository")), responses(
     (status = 200, description = "Thawed", body = RepoInfo),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn thaw(State(app): State<Arc<App>>, caller: Caller, Path(repo): Path<RepoName>) -> Result<Response, ApiError> {
     set_frozen(&app, &caller, &repo, false).await
@@ -68,7 +66,6 @@ async fn set_frozen(app: &App, caller: &Caller, repo: &RepoName, frozen: bool) -
     (status = 201, description = "Copied", body = RepoInfo),
     (status = 409, description = "The repository exists already, so it cannot get another history", body = Problem,
         content_type = "application/problem+json"),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn copy(
     State(app): State<Arc<App>>,
@@ -102,7 +99,6 @@ async fn copy(
 #[utoipa::path(delete, path = "/api/v1/repos/{repo}", tag = "subclusters", operation_id = "deleteRepo",
     params(("repo" = String, Path, description = "The repository")), responses(
     (status = 204, description = "Deleted"),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn delete(
     State(app): State<Arc<App>>,
@@ -127,7 +123,6 @@ fn info(repo: &RepoName, head: Head, frozen: bool, status: StatusCode) -> Respon
     request_body = PinRequest, responses(
     (status = 204, description = "Pinned"),
     (status = 409, description = "Pinned to another node", body = Problem, content_type = "application/problem+json"),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn pin(
     State(app): State<Arc<App>>,
@@ -144,7 +139,6 @@ async fn pin(
     request_body = PinRequest, responses(
     (status = 204, description = "Unpinned"),
     (status = 404, description = "Not pinned to this node", body = Problem, content_type = "application/problem+json"),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn unpin(
     State(app): State<Arc<App>>,

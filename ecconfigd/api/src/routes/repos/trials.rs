@@ -11,7 +11,6 @@ use axum::response::{IntoResponse as _, Response};
 use ec_daemon::delegation;
 use ec_daemon::delegation::trial::{self, Revisions};
 use ec_wire::released_texts::NOTE;
-use ec_wire::units::HumanDuration;
 use ec_wire::{AccountRole, CommandInfo, CommandRequest, Problem, TrialRequest, verdict};
 use ecconfigd_replica::commands::Order;
 use ecconfigd_replica::commit::{PushRequest, Trial};
@@ -71,19 +70,13 @@ pub(crate) fn routes() -> OpenApiRouter<Arc<App>> {
         content_type = "application/problem+json"),
     (status = 422, description = "The gate refuses: `findings` is a list of `{repo, file, line, message}`", body = Problem,
         content_type = "application/problem+json"),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn try_change(
     State(app): State<Arc<App>>,
     caller: Caller,
     Json(request): Json<TrialRequest>,
 ) -> Result<Response, ApiError> {
-    let timeout = match &request.timeout {
-        None => TIMEOUT,
-        Some(text) => {
-            text.parse::<HumanDuration>().map_err(|error| ApiError::new(Code::Invalid, error.to_string()))?.get()
-        }
-    };
+    let timeout = crate::routes::nodes::commands::timeout_or(request.timeout.as_deref(), TIMEOUT)?;
     if timeout.is_zero() || timeout > TIMEOUT_MAX {
         return Err(ApiError::new(Code::Invalid, "timeout must be more than 0s and at most 1h"));
     }

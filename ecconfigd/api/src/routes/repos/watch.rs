@@ -20,7 +20,7 @@ use ec_daemon::client::X_HEARTBEAT;
 use ec_wire::Timers;
 use ec_wire::changes::Assignment;
 use ec_wire::epoch::X_EPOCH;
-use ec_wire::{Problem, RevisionSpec, Target, WatchEvent, X_REVISION};
+use ec_wire::{RevisionSpec, Target, WatchEvent, X_REVISION};
 use ecconfigd_replica::core::Core;
 use ecconfigd_replica::entry::{NodeName, RepoName};
 use ecconfigd_replica::fleet::OpenWatch;
@@ -122,7 +122,6 @@ fn number(text: &str) -> Result<u64, ApiError> {
     ), headers(("X-Revision" = u64, description = "The event's revision; of a stream, the one after which it begins"))),
     (status = 304, description = "Nothing matched in time",
         headers(("X-Revision" = u64, description = "The last revision that was checked: continue after it"))),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn watch(
     State(app): State<Arc<App>>,
@@ -236,7 +235,6 @@ struct TargetQuery {
     ), headers(("X-Revision" = u64, description = "The target's serial"))),
     (status = 304, description = "The target did not change in time",
         headers(("X-Revision" = u64, description = "The target's serial"))),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn target(
     State(app): State<Arc<App>>,

@@ -7,7 +7,7 @@
 pub mod codes;
 pub(crate) mod episodes;
 pub(crate) mod lines;
-mod replacement;
+pub(crate) mod replacement;
 mod tracker;
 
 use std::collections::{BTreeMap, BTreeSet};

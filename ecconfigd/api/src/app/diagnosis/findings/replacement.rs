@@ -28,7 +28,7 @@ const SERVER_STATES: &[&Kind] = &[
     &codes::SERVER_DISK_HUNG,
 ];
 const DAEMON_STATES: &[&Kind] = &[&codes::DAEMON_DOWN, &codes::DAEMON_MISSING, &codes::DAEMON_UNKNOWN];
-const FAILED_UPDATES: &[&Kind] = &[
+pub(crate) const FAILED_UPDATES: &[&Kind] = &[
     &codes::UPDATE_FAILED,
     &codes::UPDATE_BLOCKED_BY_EDITS,
     &codes::UPDATE_UNWRITABLE,

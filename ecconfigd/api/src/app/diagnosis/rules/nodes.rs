@@ -12,19 +12,11 @@ use ecconfigd_replica::verdict::health_with_target;
 
 use super::{DAY_MS, daemons};
 use crate::app::diagnosis::facts::{Facts, NodeFacts};
+use crate::app::diagnosis::findings::replacement::FAILED_UPDATES;
 use crate::app::diagnosis::findings::{Found, Verdicts, codes, one_line};
 
 /// Certificates are renewed after two thirds of their lifetime, so one that ends so soon was not renewed.
 const CERTIFICATE_WARN_MS: u64 = 7 * DAY_MS;
-
-/// The kinds of a failed update.
-const FAILURES: [&codes::Kind; 5] = [
-    &codes::UPDATE_FAILED,
-    &codes::UPDATE_BLOCKED_BY_EDITS,
-    &codes::UPDATE_UNWRITABLE,
-    &codes::PROGRAM_MISSING,
-    &codes::ROLLBACK_FAILED,
-];
 
 pub(super) fn judge(facts: &Facts, node: &NodeFacts, verdicts: &mut Verdicts) {
     // The dates of a certificate say nothing once its CA has ended.
@@ -100,7 +92,7 @@ fn agent(facts: &Facts, node: &NodeFacts, verdicts: &mut Verdicts) {
             // A newer target mends nothing before the node has accepted it.
             match report.filter(|report| matches!(report.state, ReportState::Failed | ReportState::Refused)) {
                 Some(report) => failures(node, report, &because(&report.detail), verdicts),
-                None => verdicts.defer(name, FAILURES),
+                None => verdicts.defer(name, FAILED_UPDATES.iter().copied()),
             }
             behind(name, AGENT, report.map_or(0, |report| report.serial), &why, verdicts);
         }

@@ -14,7 +14,7 @@ use axum::extract::State;
 use config_documents::{Files, Mounted};
 use config_plan::preview::Preview;
 use config_plan::{Change, Comparison, NodeSpec};
-use ec_wire::{ChangeEffect, CommitRequest, Problem, RevisionSpec};
+use ec_wire::{ChangeEffect, CommitRequest, RevisionSpec};
 use ecconfigd_replica::entry::RepoName;
 use ecconfigd_replica::merge::{self, Sides};
 use ecconfigd_replica::tree_files::{LazyFiles, TreeFiles};
@@ -53,7 +53,6 @@ struct EffectQuery {
     ("repo" = String, Path, description = "The repository"), EffectQuery,
 ), responses(
     (status = 200, description = "The groups of nodes with their differences", body = ChangeEffect),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn of_revisions(
     State(app): State<Arc<App>>,
@@ -83,7 +82,6 @@ async fn of_revisions(
     ("repo" = String, Path, description = "The repository"),
 ), request_body = CommitRequest, responses(
     (status = 200, description = "The groups of nodes with their differences", body = ChangeEffect),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn of_change(
     State(app): State<Arc<App>>,
