@@ -89,6 +89,12 @@ impl Context<'_> {
         Ok(ConfigClient::new(client, ca_pem))
     }
 
+    /// Like [`connect`](Self::connect), for a command that needs the working copy only to find the servers.
+    pub async fn connect_as(&mut self, access: Access) -> Result<ConfigClient, CommandError> {
+        let wc = self.working_copy_if_any()?;
+        self.connect(wc.as_ref(), access).await
+    }
+
     fn credentials(
         &mut self,
         settings: &Settings,

@@ -111,6 +111,11 @@ impl Ui {
         self.own_bytes(b"\n")
     }
 
+    /// Prints several lines of the result.
+    pub fn lines(&mut self, lines: impl IntoIterator<Item = impl AsRef<str>>) -> Result<(), OutputError> {
+        lines.into_iter().try_for_each(|line| self.line(line))
+    }
+
     /// Prints a line that quotes a message or the output of a command, as [`Ui::bytes`] does.
     pub fn quoted_line(&mut self, text: impl AsRef<str>) -> Result<(), OutputError> {
         self.bytes(format!("{}\n", text.as_ref()).as_bytes())

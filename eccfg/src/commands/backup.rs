@@ -94,8 +94,7 @@ fn new_key(file: &Path, cx: &mut Context<'_>) -> Result<u8, CommandError> {
 
 async fn take(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
     let request = BackupRequest { without_quorum: args.without_quorum, ..request(&args.protection, cx)? };
-    let wc = cx.working_copy_if_any()?;
-    let client = cx.connect(wc.as_ref(), Access::User).await?;
+    let client = cx.connect_as(Access::User).await?;
     if args.file.as_os_str() == "-" {
         let mut reply = client.backup(&request).await?;
         let info = info(&reply);

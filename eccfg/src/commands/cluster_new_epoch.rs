@@ -20,8 +20,7 @@ use crate::error::CommandError;
 pub struct Args {}
 
 pub async fn run(cx: &mut Context<'_>) -> Result<u8, CommandError> {
-    let wc = cx.working_copy_if_any()?;
-    let client = cx.connect(wc.as_ref(), Access::User).await?;
+    let client = cx.connect_as(Access::User).await?;
     let begun: NewEpoch = client.api().send(Call::post("/api/v1/epochs")).await?.json().await?;
     if cx.ui.json() {
         cx.ui.json_document(&begun)?;

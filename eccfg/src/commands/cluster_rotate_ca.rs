@@ -42,8 +42,7 @@ pub struct Args {
 }
 
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
-    let wc = cx.working_copy_if_any()?;
-    let client = cx.connect(wc.as_ref(), Access::User).await?;
+    let client = cx.connect_as(Access::User).await?;
     let present: CaRotation = client.api().get_json(ROTATION).await?;
     let after = if args.finish {
         finish(args, &client, &present, cx).await?

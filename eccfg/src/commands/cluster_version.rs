@@ -28,8 +28,7 @@ struct Shown {
 }
 
 pub async fn run(_: &VersionArgs, cx: &mut Context<'_>) -> Result<u8, CommandError> {
-    let wc = cx.working_copy_if_any()?;
-    let client = cx.connect(wc.as_ref(), Access::User).await?;
+    let client = cx.connect_as(Access::User).await?;
     let cluster = client.cluster().await?;
     let (reached, known) = cluster.cluster_version.map_or((FIRST, FIRST), |version| (version.reached, version.known));
     let mut older = Vec::new();

@@ -56,8 +56,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         cx.ui.line(text)?;
         return Ok(status);
     }
-    let wc = cx.working_copy_if_any()?;
-    let client = cx.connect(wc.as_ref(), Access::User).await?;
+    let client = cx.connect_as(Access::User).await?;
     let mut reply = client.doctor(args.deep).await?;
     let (mut rest, mut results, mut end) = (Vec::new(), Vec::new(), None);
     while let Some(piece) = reply.chunk().await? {
@@ -75,9 +74,8 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     }
     if !cx.ui.json() {
         let summary = end.map(|end| summary(end, &results));
-        for line in report(&results, args.all, cx.ui).into_iter().chain(summary) {
-            cx.ui.line(line)?;
-        }
+        let lines = report(&results, args.all, cx.ui);
+        cx.ui.lines(lines.into_iter().chain(summary))?;
     }
     let cut_off =
         || CommandError::caused_by("the server's answer was cut off", std::io::Error::other("its end is missing"));
@@ -85,8 +83,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
 }
 
 async fn show_timeline(since: Moment, cx: &mut Context<'_>) -> Result<u8, CommandError> {
-    let wc = cx.working_copy_if_any()?;
-    let timeline = cx.connect(wc.as_ref(), Access::Read).await?.timeline(&rfc3339_local(since.us)).await?;
+    let timeline = cx.connect_as(Access::Read).await?.timeline(&rfc3339_local(since.us)).await?;
     if cx.ui.json() {
         cx.ui.json_document(&timeline)?;
         return Ok(0);
@@ -147,8 +144,7 @@ fn summary((bad, warned): (u32, u32), results: &[ClusterFinding]) -> String {
 }
 
 async fn read_findings(cx: &mut Context<'_>) -> Result<Vec<ClusterFinding>, CommandError> {
-    let wc = cx.working_copy_if_any()?;
-    Ok(cx.connect(wc.as_ref(), Access::Read).await?.findings().await?)
+    Ok(cx.connect_as(Access::Read).await?.findings().await?)
 }
 
 /// The exit status and the text of a monitoring plugin. There, `|` begins the performance data.

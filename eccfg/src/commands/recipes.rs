@@ -53,8 +53,6 @@ pub fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
         let file = recipe.file.as_ref().map(|file| format!("({})", file.display())).unwrap_or_default();
         vec![recipe.name.clone(), format!("{} {file}", recipe.title())]
     });
-    for line in columns(&rows.collect::<Vec<_>>()) {
-        cx.ui.line(line)?;
-    }
+    cx.ui.lines(columns(&rows.collect::<Vec<_>>()))?;
     Ok(0)
 }

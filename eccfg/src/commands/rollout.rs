@@ -404,9 +404,7 @@ fn show(
     }
     let mut listed: Vec<_> = rollout.nodes.iter().filter(|(name, _)| nodes.contains_key(name.as_str())).collect();
     listed.sort_by_key(|(_, node)| node.state == NodeHealth::Healthy);
-    for line in verdict::node_lines(&listed).into_iter().chain(verdict::warnings_of(&listed)) {
-        cx.ui.line(line)?;
-    }
+    cx.ui.lines(verdict::node_lines(&listed).into_iter().chain(verdict::warnings_of(&listed)))?;
     for other in stage.unconfirmed.iter().filter(|other| **other != rollout.revision) {
         let option = super::confirm::repo_option(&rollout.repo, cx);
         cx.ui.note(format!("r{other} is reverted unless `eccfg confirm {other}{option}` keeps it"));

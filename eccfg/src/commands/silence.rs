@@ -41,8 +41,7 @@ pub struct Args {
 
 pub async fn run(args: Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
     let Args { code, node, subject, duration, reason, end } = args;
-    let wc = cx.working_copy_if_any()?;
-    let client = cx.connect(wc.as_ref(), Access::User).await?;
+    let client = cx.connect_as(Access::User).await?;
     if end {
         let ended = client.end_silence([("code", code), ("node", node), ("subject", subject)]).await;
         ended.map_err(|error| CommandError::from(error).or_hint("`eccfg silence` lists the silences"))?;

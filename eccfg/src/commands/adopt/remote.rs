@@ -21,8 +21,7 @@ use crate::error::CommandError;
 const MARK_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) async fn run(args: &Args, node: &str, cx: &mut Context<'_>) -> Result<u8, CommandError> {
-    let wc = cx.working_copy_if_any()?;
-    let client = cx.connect(wc.as_ref(), Access::User).await?;
+    let client = cx.connect_as(Access::User).await?;
     let paths = args.files.iter().map(|file| cx.environment.absolute(file).display().to_string()).collect();
     let query = HandWorkQuery {
         service: Some(args.service.clone()),

@@ -23,8 +23,7 @@ pub struct Args {
 }
 
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
-    let wc = cx.working_copy_if_any()?;
-    let client = cx.connect(wc.as_ref(), Access::User).await?;
+    let client = cx.connect_as(Access::User).await?;
     let reply = client.audit_export(args.after).await?;
     let Some(path) = args.file.as_ref().map(|file| cx.environment.absolute(file)) else {
         let mut reply = reply;

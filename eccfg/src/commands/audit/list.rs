@@ -38,8 +38,7 @@ impl Default for Args {
 }
 
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
-    let wc = cx.working_copy_if_any()?;
-    let client = cx.connect(wc.as_ref(), Access::User).await?;
+    let client = cx.connect_as(Access::User).await?;
     let query = AuditQuery {
         user: args.user.clone(),
         action: args.action.clone(),
@@ -54,9 +53,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     }
     let heading = ["TIME", "USER", "FROM", "ACTION", "RESULT"].map(str::to_owned).to_vec();
     let rows = entries.iter().map(row);
-    for line in columns(&std::iter::once(heading).chain(rows).collect::<Vec<_>>()) {
-        cx.ui.line(line)?;
-    }
+    cx.ui.lines(columns(&std::iter::once(heading).chain(rows).collect::<Vec<_>>()))?;
     Ok(0)
 }
 

@@ -37,8 +37,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
             (verify(BufReader::new(source)).await?, path.display().to_string())
         }
         None => {
-            let wc = cx.working_copy_if_any()?;
-            let client = cx.connect(wc.as_ref(), Access::User).await?;
+            let client = cx.connect_as(Access::User).await?;
             let reply = client.audit_export(args.after).await?;
             (verify(BufReader::new(reply.into_blocking_reader())).await?, "the audit log".to_owned())
         }

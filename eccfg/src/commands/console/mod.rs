@@ -67,8 +67,7 @@ pub async fn run(_: &Args, agent: LinkedAgent, cx: &mut Context<'_>) -> Result<u
 
 /// Connects, and keeps a login that was typed for the commands that follow.
 async fn log_in(cx: &mut Context<'_>) -> Result<ConfigClient, CommandError> {
-    let wc = cx.working_copy_if_any()?;
-    let client = cx.connect(wc.as_ref(), Access::User).await?;
+    let client = cx.connect_as(Access::User).await?;
     if let (Credentials::Basic { username, password }, Some(settings)) = (client.api().credentials(), &mut cx.settings)
     {
         settings.username = Some(username.clone());

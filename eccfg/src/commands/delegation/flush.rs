@@ -33,8 +33,7 @@ pub async fn run(
     Args { what: What::Control, cache: Cache::Cache }: &Args,
     cx: &mut Context<'_>,
 ) -> Result<u8, CommandError> {
-    let wc = cx.working_copy_if_any()?;
-    let client = cx.connect(wc.as_ref(), Access::User).await?;
+    let client = cx.connect_as(Access::User).await?;
     client.flush_commands().await?;
     cx.ui.progress("The answers to commands are forgotten")?;
     Ok(0)

@@ -11,8 +11,7 @@ use crate::error::CommandError;
 pub struct Args {}
 
 pub async fn run(_: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
-    let wc = cx.working_copy_if_any()?;
-    let client = cx.connect(wc.as_ref(), Access::Read).await?;
+    let client = cx.connect_as(Access::Read).await?;
     let cluster = client.cluster().await?;
     if cx.ui.json() {
         cx.ui.json_document(&cluster)?;

@@ -30,8 +30,7 @@ struct Member<'a> {
 }
 
 pub async fn run(_: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
-    let wc = cx.working_copy_if_any()?;
-    let client = cx.connect(wc.as_ref(), Access::Read).await?;
+    let client = cx.connect_as(Access::Read).await?;
     let nodes = client.nodes().await?;
     let members: Vec<Member<'_>> = nodes.iter().map(member).collect();
     if cx.ui.json() {
@@ -40,9 +39,7 @@ pub async fn run(_: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
     }
     let heading = ["NODE", "SUBCLUSTER", "TYPE", "VERSION", "ADDRESS", "GROUPS"].map(str::to_owned).to_vec();
     let rows: Vec<Vec<String>> = std::iter::once(heading).chain(members.iter().map(row)).collect();
-    for line in columns(&rows) {
-        cx.ui.line(line)?;
-    }
+    cx.ui.lines(columns(&rows))?;
     Ok(0)
 }
 

@@ -127,8 +127,7 @@ pub async fn send(
         return Ok(0);
     }
     let (line, parsed) = words.line(cx)?;
-    let wc = cx.working_copy_if_any()?;
-    let client = cx.connect(wc.as_ref(), Access::User).await?;
+    let client = cx.connect_as(Access::User).await?;
     send_line(&client, line, &parsed, timeout, selection, cx).await
 }
 

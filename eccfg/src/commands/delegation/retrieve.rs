@@ -37,8 +37,7 @@ pub async fn retrieve(
     cx: &mut Context<'_>,
 ) -> Result<u8, CommandError> {
     let (line, parsed) = words.line(cx)?;
-    let wc = cx.working_copy_if_any()?;
-    let client = cx.connect(wc.as_ref(), Access::User).await?;
+    let client = cx.connect_as(Access::User).await?;
     let wanted = wanted(&client, &selection).await?;
     let mut commands = client.commands(&line).await?;
     commands.retain(|command| command.state != CommandState::Forgotten);

@@ -109,8 +109,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     if checkout.has_edits {
         cx.ui.note("the checkout has changes that are not committed, and they are left out");
     }
-    let wc = cx.working_copy_if_any()?;
-    let client = cx.connect(wc.as_ref(), Access::User).await?;
+    let client = cx.connect_as(Access::User).await?;
 
     let part = changes(&client, &args.repo, &checkout, &checkout.files).await?;
     let refusals = filters::refusals(&args.repo, &checkout, &part).await?;

@@ -14,8 +14,7 @@ use crate::error::CommandError;
 pub struct Args {}
 
 pub async fn run(_: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
-    let wc = cx.working_copy_if_any()?;
-    let client = cx.connect(wc.as_ref(), Access::User).await?;
+    let client = cx.connect_as(Access::User).await?;
     let groups = client.groups().await?;
     if cx.ui.json() {
         cx.ui.json_document(&groups)?;
@@ -26,8 +25,6 @@ pub async fn run(_: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
         let members = if group.members.is_empty() { "-".to_owned() } else { group.members.join(",") };
         vec![group.name.clone(), role_name(group.grant.role).to_owned(), members, limits_of(&group.grant)]
     });
-    for line in columns(&std::iter::once(heading).chain(rows).collect::<Vec<_>>()) {
-        cx.ui.line(line)?;
-    }
+    cx.ui.lines(columns(&std::iter::once(heading).chain(rows).collect::<Vec<_>>()))?;
     Ok(0)
 }

@@ -17,8 +17,7 @@ pub struct Args {
 }
 
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
-    let wc = cx.working_copy_if_any()?;
-    let client = cx.connect(wc.as_ref(), Access::User).await?;
+    let client = cx.connect_as(Access::User).await?;
     for name in &args.names {
         // A caller without permissions should get the refusal of the removal.
         let before = mappings(&client).await.unwrap_or_default();

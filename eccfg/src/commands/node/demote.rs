@@ -23,8 +23,7 @@ pub struct Args {
 }
 
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
-    let wc = cx.working_copy_if_any()?;
-    let client = cx.connect(wc.as_ref(), Access::User).await?;
+    let client = cx.connect_as(Access::User).await?;
     client.demote(&args.node).await?;
     let voter = |member: &ClusterMember| member.node == args.node && member.role == NodeRole::Voter;
     args.wait.until(&client, |info| !info.members.iter().any(voter)).await?;

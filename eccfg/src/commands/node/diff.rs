@@ -36,8 +36,7 @@ pub struct Args {
 }
 
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
-    let wc = cx.working_copy_if_any()?;
-    let client = cx.connect(wc.as_ref(), Access::User).await?;
+    let client = cx.connect_as(Access::User).await?;
     // The node's own layer can also take the results of templates.
     let query =
         HandWorkQuery { service: args.service.clone(), paths: args.files.clone(), layer: None, own_layer: true };

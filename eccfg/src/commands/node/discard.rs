@@ -59,8 +59,7 @@ impl Args {
 }
 
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
-    let wc = cx.working_copy_if_any()?;
-    let client = cx.connect(wc.as_ref(), Access::User).await?;
+    let client = cx.connect_as(Access::User).await?;
     let nodes = match &args.group {
         Some(group) => members(&client, group, args.service()).await?,
         None => Vec::from_iter(args.node.clone()),

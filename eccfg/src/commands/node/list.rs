@@ -34,8 +34,7 @@ pub struct Args {
 }
 
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
-    let wc = cx.working_copy_if_any()?;
-    let client = cx.connect(wc.as_ref(), Access::Read).await?;
+    let client = cx.connect_as(Access::Read).await?;
     let mut nodes = client.nodes().await?;
     let (states, findings) = tokio::join!(client.member_states(), client.findings());
     let states = states?;
@@ -64,9 +63,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     let rows = rows.chain(folded.pools.iter().map(|(pool, members)| pool_row(pool, members)));
     let leaving = leaving.into_iter().filter(|_| args.subcluster.is_none() && args.pool.is_none());
     let rows: Vec<Vec<String>> = std::iter::once(heading).chain(rows).chain(leaving).collect();
-    for line in columns(&rows).into_iter().chain(folded.single.iter().copied().flat_map(remarks)) {
-        cx.ui.line(line)?;
-    }
+    cx.ui.lines(columns(&rows).into_iter().chain(folded.single.iter().copied().flat_map(remarks)))?;
     for group in grouped(nodes.iter().flat_map(of_node)) {
         findings::lines(&group, cx.ui).into_iter().try_for_each(|line| cx.ui.line(line))?;
     }

@@ -26,8 +26,7 @@ pub struct Args {
 }
 
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
-    let wc = cx.working_copy_if_any()?;
-    let client = cx.connect(wc.as_ref(), Access::User).await?;
+    let client = cx.connect_as(Access::User).await?;
     let path = format!("/api/v1/nodes/{}/move", escape(&args.node));
     let request = MoveRequest { subcluster: args.to.clone() };
     let moved: MovedNode = client.api().post_json_idempotent(&path, &request, &random_key()).await?;

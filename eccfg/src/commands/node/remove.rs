@@ -38,8 +38,7 @@ pub struct Args {
 }
 
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
-    let wc = cx.working_copy_if_any()?;
-    let client = cx.connect(wc.as_ref(), Access::User).await?;
+    let client = cx.connect_as(Access::User).await?;
     let cluster = client.cluster().await?;
     let mut nodes = Vec::from_iter(BTreeSet::from_iter(args.nodes.iter().map(String::as_str)));
     if nodes.len() > 1 {

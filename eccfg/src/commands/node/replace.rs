@@ -39,8 +39,7 @@ struct TokenJson {
 }
 
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
-    let wc = cx.working_copy_if_any()?;
-    let client = cx.connect(wc.as_ref(), Access::User).await?;
+    let client = cx.connect_as(Access::User).await?;
     let answer = match client.replace_node(&args.node).await {
         Err(error) if error.status() == Some(404) => {
             let hint = format!("for a node without a server, run `eccfg node token --client --node {}`", args.node);

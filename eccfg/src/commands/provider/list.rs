@@ -13,8 +13,7 @@ use crate::error::CommandError;
 pub struct Args {}
 
 pub async fn run(_: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
-    let wc = cx.working_copy_if_any()?;
-    let client = cx.connect(wc.as_ref(), Access::User).await?;
+    let client = cx.connect_as(Access::User).await?;
     let mappings = super::mappings(&client).await?;
     if cx.ui.json() {
         cx.ui.json_document(&mappings)?;
@@ -26,8 +25,6 @@ pub async fn run(_: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
         let bound_to = mapping.bound_to.unwrap_or_else(|| "-".to_owned());
         rows.push(vec![mapping.kind.as_str().to_owned(), mapping.value, bound_to, permissions]);
     }
-    for line in columns(&rows) {
-        cx.ui.line(line)?;
-    }
+    cx.ui.lines(columns(&rows))?;
     Ok(0)
 }

@@ -27,8 +27,7 @@ pub struct Args {
 }
 
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
-    let wc = cx.working_copy_if_any()?;
-    let client = cx.connect(wc.as_ref(), Access::User).await?;
+    let client = cx.connect_as(Access::User).await?;
     // A change is not read back, because it may have ended the caller's own login.
     let accounts = if args.all {
         client.api().send(Call::delete(PATH)).await?;

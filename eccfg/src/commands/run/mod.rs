@@ -63,8 +63,7 @@ pub struct Args {
 
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
     let request = request(args)?;
-    let wc = cx.working_copy_if_any()?;
-    let client = cx.connect(wc.as_ref(), Access::User).await?;
+    let client = cx.connect_as(Access::User).await?;
     if args.command.is_none() {
         return list(&client, &request, cx).await;
     }
@@ -123,9 +122,7 @@ async fn list(client: &ConfigClient, request: &RunRequest, cx: &mut Context<'_>)
         cx.ui.json_document(&commands)?;
         return Ok(0);
     }
-    for line in table(&["COMMAND", "VALUES", "NODES"], commands.iter().map(row)).lines() {
-        cx.ui.line(line)?;
-    }
+    cx.ui.lines(table(&["COMMAND", "VALUES", "NODES"], commands.iter().map(row)).lines())?;
     Ok(0)
 }
 

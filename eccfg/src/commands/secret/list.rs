@@ -28,8 +28,7 @@ pub struct Args {
 }
 
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
-    let wc = cx.working_copy_if_any()?;
-    let client = cx.connect(wc.as_ref(), Access::Read).await?;
+    let client = cx.connect_as(Access::Read).await?;
     let all = secrets(&client, args.repo.as_deref(), args.name.as_deref()).await?;
     if let Some(repo) = args.repo.as_ref().filter(|_| all.is_empty()) {
         crate::arguments::warn_of_unknown_repo(repo, &client, cx).await;

@@ -55,8 +55,7 @@ impl Row {
 }
 
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
-    let wc = cx.working_copy_if_any()?;
-    let mut nodes = cx.connect(wc.as_ref(), Access::Read).await?.compared_nodes().await?;
+    let mut nodes = cx.connect_as(Access::Read).await?.compared_nodes().await?;
     if let Some(name) = &args.node {
         nodes.retain(|node| node.name == *name);
         if nodes.is_empty() {

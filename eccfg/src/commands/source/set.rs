@@ -27,8 +27,7 @@ pub struct Args {
 
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
     let Args { repo, account, url } = args;
-    let wc = cx.working_copy_if_any()?;
-    let client = cx.connect(wc.as_ref(), Access::User).await?;
+    let client = cx.connect_as(Access::User).await?;
     client.set_source(repo, &SourceRequest { account: account.clone(), url: url.clone() }).await?;
     if cx.ui.json() {
         cx.ui.json_document(&serde_json::json!({ "repo": repo, "account": account, "url": url }))?;

@@ -21,8 +21,7 @@ pub struct Args {
 }
 
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
-    let wc = cx.working_copy_if_any()?;
-    let client = cx.connect(wc.as_ref(), Access::Read).await?;
+    let client = cx.connect_as(Access::Read).await?;
     let mut sources = client.sources().await?;
     if let Some(repo) = &args.repo {
         sources.retain(|source| source.repo == *repo);

@@ -17,8 +17,7 @@ pub struct Args {
 }
 
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
-    let wc = cx.working_copy_if_any()?;
-    let client = cx.connect(wc.as_ref(), Access::User).await?;
+    let client = cx.connect_as(Access::User).await?;
     client.unset_source(&args.repo).await?;
     if cx.ui.json() {
         cx.ui.json_document(&serde_json::json!({ "repo": args.repo }))?;

@@ -73,8 +73,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
 
 /// A client for the configured servers.
 async fn connect(cx: &mut Context<'_>, access: Access) -> Result<ConfigClient, CommandError> {
-    let wc = cx.working_copy_if_any()?;
-    cx.connect(wc.as_ref(), access).await
+    cx.connect_as(access).await
 }
 
 /// Fails if there is no such subcluster. Its name has no other effect on questions about the leader: one

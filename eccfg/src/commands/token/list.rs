@@ -18,8 +18,7 @@ use crate::error::CommandError;
 pub struct Args {}
 
 pub async fn run(_: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
-    let wc = cx.working_copy_if_any()?;
-    let client = cx.connect(wc.as_ref(), Access::User).await?;
+    let client = cx.connect_as(Access::User).await?;
     let tokens = client.tokens().await?;
     if cx.ui.json() {
         cx.ui.json_document(&tokens)?;
@@ -27,9 +26,7 @@ pub async fn run(_: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
     }
     let heading = ["ID", "USER", "EXPIRES", "USED", "PARENT", "LIMITS", "NAME"].map(str::to_owned).to_vec();
     let rows = tokens.into_iter().map(row);
-    for line in columns(&std::iter::once(heading).chain(rows).collect::<Vec<_>>()) {
-        cx.ui.line(line)?;
-    }
+    cx.ui.lines(columns(&std::iter::once(heading).chain(rows).collect::<Vec<_>>()))?;
     Ok(0)
 }
 

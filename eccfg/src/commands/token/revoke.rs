@@ -17,8 +17,7 @@ pub struct Args {
 }
 
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
-    let wc = cx.working_copy_if_any()?;
-    let client = cx.connect(wc.as_ref(), Access::User).await?;
+    let client = cx.connect_as(Access::User).await?;
     let before = if args.ids.len() > 1 { client.tokens().await? } else { Vec::new() };
     for id in &args.ids {
         match client.revoke_token(id).await {

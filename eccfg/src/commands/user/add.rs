@@ -70,8 +70,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     // An account needs a password. No one ever sees that of an invited account.
     let password =
         if args.invite { Secret::new(random_key()) } else { new_password(args.password_stdin, &args.name, cx)? };
-    let wc = cx.working_copy_if_any()?;
-    let client = cx.connect(wc.as_ref(), Access::User).await?;
+    let client = cx.connect_as(Access::User).await?;
     if args.files_only {
         refuse_files_only_for(args.role)?;
     }

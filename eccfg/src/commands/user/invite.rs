@@ -49,8 +49,7 @@ struct AccountJson {
 }
 
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
-    let wc = cx.working_copy_if_any()?;
-    let client = cx.connect(wc.as_ref(), Access::User).await?;
+    let client = cx.connect_as(Access::User).await?;
     let invited = match &args.name {
         Some(name) => for_account(name, &client, cx).await?,
         None => for_provider(&client, cx).await?,

@@ -14,8 +14,7 @@ use crate::error::CommandError;
 pub struct Args {}
 
 pub async fn run(_: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
-    let wc = cx.working_copy_if_any()?;
-    let client = cx.connect(wc.as_ref(), Access::User).await?;
+    let client = cx.connect_as(Access::User).await?;
     let users = client.users().await?;
     if cx.ui.json() {
         cx.ui.json_document(&users)?;
@@ -33,8 +32,6 @@ pub async fn run(_: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
             limits_of(&user.grant) + audit + files_only,
         ]
     });
-    for line in columns(&std::iter::once(heading).chain(rows).collect::<Vec<_>>()) {
-        cx.ui.line(line)?;
-    }
+    cx.ui.lines(columns(&std::iter::once(heading).chain(rows).collect::<Vec<_>>()))?;
     Ok(0)
 }

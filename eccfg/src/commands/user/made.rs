@@ -22,8 +22,7 @@ pub struct Args {
 }
 
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
-    let wc = cx.working_copy_if_any()?;
-    let client = cx.connect(wc.as_ref(), Access::User).await?;
+    let client = cx.connect_as(Access::User).await?;
     let items: Vec<MadeItem> = client.api().get_json(&format!("/api/v1/users/{}/made", escape(&args.name))).await?;
     if cx.ui.json() {
         cx.ui.json_document(&items)?;
@@ -31,9 +30,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     }
     let mut rows = vec![["KIND", "NAME", "MADE BY"].map(str::to_owned).to_vec()];
     rows.extend(items.into_iter().map(|item| vec![item.kind, item.name, item.by]));
-    for line in columns(&rows) {
-        cx.ui.line(line)?;
-    }
+    cx.ui.lines(columns(&rows))?;
     cx.ui.note(format!(
         "`eccfg audit list --user {0} --action user -n 1000` shows the permissions that {0} has given to accounts, \
          and `--action group` those given to groups",

@@ -20,8 +20,7 @@ pub struct Args {
 }
 
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
-    let wc = cx.working_copy_if_any()?;
-    let client = cx.connect(wc.as_ref(), Access::User).await?;
+    let client = cx.connect_as(Access::User).await?;
     for name in &args.names {
         client.remove_user(name).await?;
         cx.ui.progress(format!("Removed {name}"))?;

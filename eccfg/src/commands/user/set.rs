@@ -59,8 +59,7 @@ pub struct Args {
 
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
     let password = if args.password_stdin { Some(new_password(true, &args.name, cx)?) } else { None };
-    let wc = cx.working_copy_if_any()?;
-    let client = cx.connect(wc.as_ref(), Access::User).await?;
+    let client = cx.connect_as(Access::User).await?;
     if args.files_only == Some(true)
         && let Some(role) = args.role
     {

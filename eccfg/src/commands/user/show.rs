@@ -22,8 +22,7 @@ pub struct Args {
 }
 
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
-    let wc = cx.working_copy_if_any()?;
-    let client = cx.connect(wc.as_ref(), Access::User).await?;
+    let client = cx.connect_as(Access::User).await?;
     let name = match &args.name {
         Some(name) => name.clone(),
         None => client.api().get_json::<Whoami>("/api/v1/whoami").await?.name,
@@ -38,9 +37,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         .permissions
         .iter()
         .map(|permission| vec![permission.permission.clone(), permission.source(), permission.scope()]);
-    for line in columns(&std::iter::once(heading).chain(rows).collect::<Vec<_>>()) {
-        cx.ui.line(line)?;
-    }
+    cx.ui.lines(columns(&std::iter::once(heading).chain(rows).collect::<Vec<_>>()))?;
     account.warnings.iter().for_each(|warning| cx.ui.warning(warning));
     Ok(0)
 }

@@ -84,8 +84,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
 }
 
 async fn create(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
-    let wc = cx.working_copy_if_any()?;
-    let client = cx.connect(wc.as_ref(), Access::User).await?;
+    let client = cx.connect_as(Access::User).await?;
     let subcluster = subcluster_of(args, &client).await?;
     let ttl = args.ttl.map(|ttl| ttl.to_string());
     let request = NodeTokenRequest { subcluster, ttl, node: args.node.clone(), client: args.client };

@@ -50,8 +50,7 @@ struct TokenJson {
 
 /// Prints the token with the servers' addresses, also in a pipe: an image needs nothing else.
 pub(super) async fn create(pool: &str, args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
-    let wc = cx.working_copy_if_any()?;
-    let client = cx.connect(wc.as_ref(), Access::User).await?;
+    let client = cx.connect_as(Access::User).await?;
     let members = client.cluster().await?.members;
     let path = format!("/api/v1/pools/{}/tokens", escape(pool));
     let mut answer: PoolTokenResponse = client.api().post_json_idempotent(&path, &request(args), &random_key()).await?;

@@ -20,8 +20,7 @@ pub struct Args {
 
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
     let ids = args.ids.iter().map(|text| id_of(text)).collect::<Result<Vec<_>, _>>()?;
-    let wc = cx.working_copy_if_any()?;
-    let client = cx.connect(wc.as_ref(), Access::User).await?;
+    let client = cx.connect_as(Access::User).await?;
     // A token that is gone must not keep the others alive.
     let mut unknown = None;
     for id in ids {
