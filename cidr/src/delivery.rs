@@ -127,7 +127,8 @@ fn put_rows<K: Copy + Into<u128>>(record: &mut Vec<u8>, rows: &[(K, i64)], limit
     number
 }
 
-fn put_varint(out: &mut Vec<u8>, mut value: u128) {
+/// Appends a LEB128 integer.
+pub(crate) fn put_varint(out: &mut Vec<u8>, mut value: u128) {
     while value >= 0x80 {
         out.push(value as u8 | 0x80);
         value >>= 7;

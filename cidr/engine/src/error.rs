@@ -66,9 +66,4 @@ impl Error {
     pub(crate) fn damaged(path: &Path, what: impl Into<String>) -> Self {
         Self::Damaged { path: path.into(), what: what.into() }
     }
-
-    /// True if the content is wrong, false if a system call failed.
-    pub const fn is_damage(&self) -> bool {
-        matches!(self, Self::Damaged { .. } | Self::Version { .. })
-    }
 }

@@ -268,12 +268,8 @@ impl Thrift {
         }
     }
 
-    fn varint(&mut self, mut value: u64) {
-        while value >= 0x80 {
-            self.out.push(value as u8 | 0x80);
-            value >>= 7;
-        }
-        self.out.push(value as u8);
+    fn varint(&mut self, value: u64) {
+        crate::delivery::put_varint(&mut self.out, value.into());
     }
 
     /// A struct that is an element of a list, or the value of the last field.

@@ -200,11 +200,6 @@ impl Envelope {
         Ok(Opened::Message(fields.from, fields.from_incarnation, message))
     }
 
-    /// Whether the member's incarnation is known, so that messages to it can be sealed.
-    pub fn knows(&self, member: MemberId) -> bool {
-        self.peers.contains_key(&member)
-    }
-
     fn write(&mut self, kind: u8, to: MemberId, to_incarnation: Incarnation, body: &[u8]) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(HEADER_BYTES + body.len() + MAC_BYTES);
         bytes.extend([VERSION, kind]);

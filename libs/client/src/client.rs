@@ -78,7 +78,7 @@ impl Extent<'_> {
         query.extend(self.absence.then(|| "absence=true".to_owned()));
         query.extend(self.subcluster.map(|name| format!("subcluster={}", escape(name))));
         let mark = if query.is_empty() { "" } else { "?" };
-        format!("/api/v1/repos/{}/rollouts/{}{mark}{}", escape(repo), spec(revision), query.join("&"))
+        format!("/api/v1/repos/{}/rollouts/{}{mark}{}", escape(repo), revision.unambiguous(), query.join("&"))
     }
 }
 
@@ -242,7 +242,7 @@ impl ConfigClient {
     /// than their own limit allows.
     pub async fn file_at(&self, repo: &str, path: &str, revision: &RevisionSpec) -> Result<Option<Bytes>, ClientError> {
         let path = format!("/api/v1/repos/{}/files/{}", escape(repo), escape_path(path.as_bytes()));
-        let call = Call::get(&path).query("revision", spec(revision));
+        let call = Call::get(&path).query("revision", revision.unambiguous());
         match found(self.client.send(call).await)? {
             Some(reply) => reply.bytes(u64::MAX).await.map(Some),
             None => Ok(None),
@@ -258,7 +258,7 @@ impl ConfigClient {
     ) -> Result<Option<Vec<TreeEntry>>, ClientError> {
         let below = path.map(|path| format!("/{}", escape_path(path.as_bytes()))).unwrap_or_default();
         let call = Call::get(&format!("/api/v1/repos/{}/tree{below}", escape(repo)));
-        let call = call.query("recursive", true).query("revision", spec(revision));
+        let call = call.query("recursive", true).query("revision", revision.unambiguous());
         match found(self.client.send(call).await)? {
             Some(reply) => reply.json().await.map(Some),
             None => Ok(None),
@@ -267,12 +267,6 @@ impl ConfigClient {
 
     pub async fn target(&self, node: &str) -> Result<Target, ClientError> {
         self.client.get_json(&format!("/api/v1/nodes/{}/target", escape(node))).await
-    }
-
-    /// The event stream of a node's target; its ids are serials.
-    pub fn target_events(&self, node: &str, after: Option<u64>) -> EventStream {
-        let path = format!("/api/v1/nodes/{}/target?program=eccfg", escape(node));
-        self.client.events(&path, after.map(|serial| serial.to_string()))
     }
 
     /// The event stream of a repository; its ids are revisions. `after` is in the path, too: a stream that
@@ -297,7 +291,8 @@ impl ConfigClient {
                 call = call.query("path", path);
             }
             if let Some(revision) = revision {
-                call = call.query("skip", entries.len()).query("revision", spec(&RevisionSpec::Number(revision)));
+                call =
+                    call.query("skip", entries.len()).query("revision", RevisionSpec::Number(revision).unambiguous());
                 // Another server may answer, which is behind the first.
                 call = call.query("min_revision", revision);
             }
@@ -314,7 +309,7 @@ impl ConfigClient {
 
     /// One commit with its patch.
     pub async fn commit(&self, repo: &str, revision: &RevisionSpec) -> Result<CommitDetail, ClientError> {
-        self.client.get_json(&format!("/api/v1/repos/{}/commits/{}", escape(repo), spec(revision))).await
+        self.client.get_json(&format!("/api/v1/repos/{}/commits/{}", escape(repo), revision.unambiguous())).await
     }
 
     /// The difference between two revisions.
@@ -335,20 +330,9 @@ impl ConfigClient {
 
     /// Commits to one or several repositories atomically. After a lost answer, or from a busy server, the
     /// request is repeated with the same idempotency key: it is committed once, and its revision is known.
-    pub async fn commit_all(&self, request: &MultiCommitRequest) -> Result<MultiCommitResponse, ClientError> {
-        self.commit_within(request, None).await
-    }
-
-    /// The same; the cluster reverts the commit unless it is confirmed within this time.
-    pub async fn commit_within(
-        &self,
-        request: &MultiCommitRequest,
-        confirm: Option<HumanDuration>,
-    ) -> Result<MultiCommitResponse, ClientError> {
-        self.commit_with(request, confirm, None).await
-    }
-
-    /// The same. With the reason of an `emergency`, repositories with a source accept the commit, too.
+    ///
+    /// With `confirm`, the cluster reverts the commit unless it is confirmed within that time.
+    /// With the reason of an `emergency`, repositories with a source accept the commit, too.
     pub async fn commit_with(
         &self,
         request: &MultiCommitRequest,
@@ -820,18 +804,10 @@ fn found(answer: Result<Reply, ClientError>) -> Result<Option<Reply>, ClientErro
 }
 
 fn diff_call(repo: &str, from: &RevisionSpec, to: Option<&RevisionSpec>) -> Call {
-    let call = Call::get(&format!("/api/v1/repos/{}/diff", escape(repo))).query("from", spec(from));
+    let call = Call::get(&format!("/api/v1/repos/{}/diff", escape(repo))).query("from", from.unambiguous());
     match to {
-        Some(to) => call.query("to", spec(to)),
+        Some(to) => call.query("to", to.unambiguous()),
         None => call,
-    }
-}
-
-/// Revisions are written as `r47`, because a bare number may be taken for an abbreviated commit id.
-fn spec(revision: &RevisionSpec) -> String {
-    match revision {
-        RevisionSpec::Number(number) => format!("r{number}"),
-        RevisionSpec::Commit(id) => id.clone(),
     }
 }
 

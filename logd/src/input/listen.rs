@@ -29,8 +29,17 @@ impl<'a> Connections<'a> {
         Self { feed, what, permits: Arc::new(Semaphore::new(feed.max_connections.min(Semaphore::MAX_PERMITS))) }
     }
 
+    /// Runs `accept` as soon as there is a permit for the connection. `None` if the input is stopped first.
+    pub(super) async fn accept<T>(&self, accept: impl Future<Output = T>) -> Option<(T, OwnedSemaphorePermit)> {
+        let accepting = async {
+            let permit = self.permit().await?;
+            Some((accept.await, permit))
+        };
+        self.feed.stop.run_until_cancelled(accepting).await?
+    }
+
     /// Waits until another connection may be accepted. Meanwhile that is a problem of the log.
-    pub(super) async fn permit(&self) -> Option<OwnedSemaphorePermit> {
+    async fn permit(&self) -> Option<OwnedSemaphorePermit> {
         if let Ok(permit) = self.permits.clone().try_acquire_owned() {
             return Some(permit);
         }

@@ -180,12 +180,7 @@ pub(super) fn start_tcp(feed: &Feed, address: SocketAddr, tls: Option<TlsAccepto
         };
         let Some(listener) = listen::until_bound(&feed, &what, bind).await else { return };
         let connections = listen::Connections::new(&feed, &what);
-        loop {
-            let accepting = async {
-                let permit = connections.permit().await?;
-                Some((listener.accept().await, permit))
-            };
-            let Some(Some((accepted, permit))) = feed.stop.run_until_cancelled(accepting).await else { break };
+        while let Some((accepted, permit)) = connections.accept(listener.accept()).await {
             let Ok((stream, from)) = accepted else {
                 tokio::time::sleep(Duration::from_millis(100)).await;
                 continue;

@@ -85,12 +85,7 @@ pub(super) fn start(feed: &Feed, path: PathBuf, clients: Clients) {
         };
         let Some(listener) = listen::until_bound(&feed, &what, bind).await else { return };
         let connections = listen::Connections::new(&feed, &what);
-        loop {
-            let accepting = async {
-                let permit = connections.permit().await?;
-                Some((listener.accept().await, permit))
-            };
-            let Some(Some((accepted, permit))) = feed.stop.run_until_cancelled(accepting).await else { break };
+        while let Some((accepted, permit)) = connections.accept(listener.accept()).await {
             match accepted {
                 Ok((stream, _)) => {
                     let (connection_feed, clients) = (feed.clone(), clients.clone());

@@ -194,10 +194,8 @@ impl Files {
             return Err(FileError { action: "open", path, source: error });
         }
         if let Some(dir) = path.parent() {
-            let made = ec_daemon::os::files::create_dirs(dir, options.dir).map_err(|error| match error {
-                ec_daemon::os::files::FileError::Io { source, .. } => source,
-                other => io::Error::other(other),
-            });
+            let made = ec_daemon::os::files::create_dirs(dir, options.dir)
+                .map_err(ec_daemon::os::files::FileError::into_source);
             made.map_err(FileError::new("create the directory of", &path))?;
         }
         let new = !path.exists();

@@ -359,10 +359,7 @@ fn refuse_unmounted(pattern: &PathPattern) -> Result<(), ArchiveError> {
 }
 
 fn create_empty(path: &Path, dir: &Path, dir_mode: u32) -> io::Result<()> {
-    files::create_dirs(dir, dir_mode).map_err(|error| match error {
-        files::FileError::Io { source, .. } => source,
-        other => io::Error::other(other),
-    })?;
+    files::create_dirs(dir, dir_mode).map_err(files::FileError::into_source)?;
     File::create(path)?.sync_all()?;
     File::open(dir)?.sync_all()
 }

@@ -275,11 +275,8 @@ impl Table {
             return Ok(());
         }
         let dir = root.join(DIRECTORY);
-        let made =
-            ec_daemon::os::files::create_dirs(&dir, self.configured.load().dir_mode).map_err(|error| match error {
-                ec_daemon::os::files::FileError::Io { source, .. } => source,
-                other => io::Error::other(other),
-            });
+        let made = ec_daemon::os::files::create_dirs(&dir, self.configured.load().dir_mode)
+            .map_err(ec_daemon::os::files::FileError::into_source);
         let owner = Owner::current(PROGRAM, &self.manager);
         let locked = match made {
             Ok(()) => DirLock::acquire_file(&dir.join(format!(".{}.lock", self.manager)), root, &owner),

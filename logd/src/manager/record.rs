@@ -150,10 +150,7 @@ fn enter(root: &Path, path: &Path, content: &[u8], modes: Modes) -> io::Result<P
 
 fn write(entry: PathBuf, content: &[u8], modes: Modes) -> io::Result<PathBuf> {
     if let Some(dir) = entry.parent() {
-        create_dirs(dir, modes.dir).map_err(|error| match error {
-            FileError::Io { source, .. } => source,
-            other => io::Error::other(other),
-        })?;
+        create_dirs(dir, modes.dir).map_err(FileError::into_source)?;
     }
     let mut options = OpenOptions::new();
     // The directory may belong to another user.

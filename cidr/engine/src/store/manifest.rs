@@ -28,7 +28,7 @@ use std::path::{Path, PathBuf};
 use super::disk::{Disk, WritableFile};
 use crate::error::{Error, Result};
 use crate::segment::bits::{read_varint, unzigzag, write_varint, zigzag};
-use crate::segment::{SegmentKind, read_text, u32_at, write_text};
+use crate::segment::{Meta, SegmentKind, read_text, u32_at, write_text};
 use crate::time::{Day, Timestamp};
 
 pub(crate) const MANIFEST: &str = "manifest";
@@ -58,6 +58,26 @@ pub(crate) struct FileRecord {
     pub(crate) nodes: Vec<String>,
     /// The days of a packed month, in the order of the parts.
     pub(crate) days: Vec<DayEnds>,
+}
+
+impl FileRecord {
+    /// The record of a file with this header.
+    pub(super) fn of(meta: &Meta, name: String, rows: u64, bytes: u64) -> Self {
+        Self {
+            id: meta.id,
+            kind: meta.kind,
+            series: meta.series.clone(),
+            start: meta.start,
+            end: meta.end,
+            first_end: meta.first_end,
+            last_end: meta.last_end,
+            rows,
+            bytes,
+            name,
+            nodes: meta.nodes(),
+            days: meta.days().map(|(_, part)| DayEnds { first: part.start, last: part.end }).collect(),
+        }
+    }
 }
 
 /// The ends of the first and the last window of a day.
@@ -392,7 +412,7 @@ mod tests {
             let mut damaged = whole.clone();
             damaged[byte] ^= 0x10;
             fs::write(dir.path().join(MANIFEST), &damaged).unwrap();
-            assert!(load(dir.path()).err().is_some_and(|e| e.is_damage()), "byte {byte}");
+            assert!(matches!(load(dir.path()), Err(Error::Damaged { .. } | Error::Version { .. })), "byte {byte}");
         }
     }
 }

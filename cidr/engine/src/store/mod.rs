@@ -38,7 +38,7 @@ pub use counts::Counts;
 use disk::{Disk, RealDisk, WritableFile};
 pub use dump::StoredCount;
 pub use maintain::{MaintenanceReport, RetentionPolicy};
-use manifest::{DayEnds, Edit, FileRecord, ManifestWriter};
+use manifest::{Edit, FileRecord, ManifestWriter};
 pub(crate) use merge_cache::MergeCache;
 pub use repair::RepairReport;
 pub use verify::VerifyReport;
@@ -331,20 +331,7 @@ impl Store {
             // Best effort: `open` deletes the remaining file.
             let _ = self.disk.remove(&temporary);
         })?;
-        Ok(FileRecord {
-            id: meta.id,
-            kind: meta.kind,
-            series: meta.series.clone(),
-            start: meta.start,
-            end: meta.end,
-            first_end: meta.first_end,
-            last_end: meta.last_end,
-            rows,
-            bytes,
-            name,
-            nodes: meta.nodes(),
-            days: meta.days().map(|(_, part)| DayEnds { first: part.start, last: part.end }).collect(),
-        })
+        Ok(FileRecord::of(meta, name, rows, bytes))
     }
 
     fn write_temporary(

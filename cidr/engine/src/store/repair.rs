@@ -14,7 +14,7 @@ use ec_lock::{DirLock, Owner};
 
 use super::catalog::Catalog;
 use super::disk::Disk;
-use super::manifest::{DayEnds, Edit, FileRecord, ManifestWriter};
+use super::manifest::{Edit, FileRecord, ManifestWriter};
 use super::{ROLLUPS, Store, read_dir};
 use crate::error::{Error, Result};
 use crate::segment::{Meta, Segment, SegmentKind};
@@ -85,21 +85,8 @@ fn read_all(dir: &Path, disk: &dyn Disk, repaired: &mut RepairReport) -> Result<
 }
 
 fn record_of(dir: &Path, path: &Path, rows: u64, segment: &Arc<Segment>) -> FileRecord {
-    let meta = segment.meta();
-    FileRecord {
-        id: meta.id,
-        kind: meta.kind,
-        series: meta.series.clone(),
-        start: meta.start,
-        end: meta.end,
-        first_end: meta.first_end,
-        last_end: meta.last_end,
-        rows,
-        bytes: segment.len() as u64,
-        name: path.trim_prefix(dir).to_string_lossy().into_owned(),
-        nodes: meta.nodes(),
-        days: meta.days().map(|(_, part)| DayEnds { first: part.start, last: part.end }).collect(),
-    }
+    let name = path.trim_prefix(dir).to_string_lossy().into_owned();
+    FileRecord::of(segment.meta(), name, rows, segment.len() as u64)
 }
 
 fn quarantine(dir: &Path, disk: &dyn Disk, path: &Path) -> Result<()> {

@@ -439,32 +439,18 @@ impl ControlService {
                 None => failure,
             });
         }
+        let without_leader =
+            || local::explain_without_leader(&snapshot, &self.config.borrow(), &self.roster, address, sys::now());
         if member.leadership().is_none() {
-            return Ok(local::explain_without_leader(
-                &snapshot,
-                &self.config.borrow(),
-                &self.roster,
-                address,
-                sys::now(),
-            ));
+            return Ok(without_leader());
         }
         if !is_adopted {
             let ownership: Ownership = self.require_leader(StatusQuery::Show).await?;
             let own = status::configuration_text(&self.config.borrow().core.id);
             return Ok(local::explain_unadopted(&self.node, &own, address, &ownership.members));
         }
-        let mut explained: Explanation = match self.query_leader(member, &StatusQuery::Explain(address)).await {
-            Some(explained) => explained,
-            None => {
-                return Ok(local::explain_without_leader(
-                    &snapshot,
-                    &self.config.borrow(),
-                    &self.roster,
-                    address,
-                    sys::now(),
-                ));
-            }
-        };
+        let explained: Option<Explanation> = self.query_leader(member, &StatusQuery::Explain(address)).await;
+        let Some(mut explained) = explained else { return Ok(without_leader()) };
         if explained.state == Some(AddressState::Conflict) {
             let config = self.config.borrow().clone();
             let owner = explained.owner.clone();

@@ -92,7 +92,7 @@ async fn take_step(visit: &Visit, repo: RepoName, fields: Fields, step: Step) ->
     let is_renewed = step == Step::Commit && fields.get("head").parse::<u64>().ok() != Some(head);
     let mut review = Review::new(visit, repo, &fields).await;
     let message = review.message_or(&goal.message);
-    let message = revert_message(message, review.repo.as_str(), &name_of(&goal.to), &name_of(&goal.from));
+    let message = revert_message(message, review.repo.as_str(), &goal.to.unambiguous(), &goal.from.unambiguous());
     // The server merges a commit on an older base with the later ones, which is what a revert needs.
     let request = CommitRequest { base: goal.from.clone(), message, changes: in_order(restored) };
     review.of_request(visit, request, if is_renewed { Step::Check } else { step }).await;
@@ -103,7 +103,7 @@ async fn take_step(visit: &Visit, repo: RepoName, fields: Fields, step: Step) ->
 impl Goal {
     fn rollback(head: u64, to: &str, path: &str) -> Result<Self, ApiError> {
         let to = to.parse::<RevisionSpec>().map_err(|error| ApiError::bad_request(error.to_string()))?;
-        let name = name_of(&to);
+        let name = to.unambiguous();
         let message =
             if path.is_empty() { format!("Roll back to {name}") } else { format!("Roll back {path} to {name}") };
         Ok(Self { from: head.into(), to, message, is_revert: false })
@@ -157,13 +157,6 @@ impl Goal {
             documents.earlier = String::from_utf8_lossy(&read(visit, repo, &self.to, DOCUMENT).await?).into_owned();
         }
         Ok(documents)
-    }
-}
-
-fn name_of(revision: &RevisionSpec) -> String {
-    match revision {
-        RevisionSpec::Number(number) => format!("r{number}"),
-        RevisionSpec::Commit(commit) => commit.clone(),
     }
 }
 

@@ -3,14 +3,13 @@
 //!
 //! The order is always the same: write a temporary file in the same directory, fsync it, rename it over the
 //! target, fsync the directory. A failed fsync is final: the kernel may have dropped the dirty pages and
-//! report success for the next fsync. Code whose state others rely on therefore uses a [`Poison`], which
-//! refuses all further writes after the first failure.
+//! report success for the next fsync. Code whose state others rely on therefore has to
+//! refuse all further writes after the first failure.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufRead, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use ec_wire::text::encoding;
 
@@ -24,12 +23,6 @@ pub enum FileError {
         path: PathBuf,
         source: io::Error,
     },
-    /// An earlier write failed and may not be durable.
-    #[error("an earlier write below {path} failed and may not be durable; restart to read the state on disk")]
-    Poisoned {
-        /// The path that the [`Poison`] protects.
-        path: PathBuf,
-    },
 }
 
 impl FileError {
@@ -39,14 +32,14 @@ impl FileError {
 
     /// The same error with the path that the caller knows, instead of a temporary one.
     fn about(self, path: &Path) -> Self {
-        match self {
-            Self::Io { action, source, .. } => Self::Io { action, path: path.into(), source },
-            other => other,
-        }
+        let Self::Io { action, source, .. } = self;
+        Self::Io { action, path: path.into(), source }
     }
 
-    pub fn is_not_found(&self) -> bool {
-        matches!(self, Self::Io { source, .. } if source.kind() == io::ErrorKind::NotFound)
+    /// The cause alone, for a caller that names the path itself.
+    pub fn into_source(self) -> io::Error {
+        let Self::Io { source, .. } = self;
+        source
     }
 }
 
@@ -183,32 +176,6 @@ fn decoded(bytes: &[u8]) -> io::Result<String> {
     encoding::decoded(bytes).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
 }
 
-/// Refuses all writes after the first that failed.
-#[derive(Debug)]
-pub struct Poison {
-    path: PathBuf,
-    failed: AtomicBool,
-}
-
-impl Poison {
-    /// `path` is what the writes change; errors name it.
-    pub fn new(path: impl Into<PathBuf>) -> Self {
-        Self { path: path.into(), failed: AtomicBool::new(false) }
-    }
-
-    /// Executes a write, or refuses it without an attempt if an earlier one failed.
-    pub fn guard<T, E: From<FileError>>(&self, write: impl FnOnce() -> Result<T, E>) -> Result<T, E> {
-        if self.failed.load(Ordering::Acquire) {
-            return Err(FileError::Poisoned { path: self.path.clone() }.into());
-        }
-        write().inspect_err(|_| self.failed.store(true, Ordering::Release))
-    }
-
-    pub fn is_poisoned(&self) -> bool {
-        self.failed.load(Ordering::Acquire)
-    }
-}
-
 pub(crate) fn parent(path: &Path) -> &Path {
     match path.parent() {
         Some(parent) if parent.is_empty() => Path::new("."),
@@ -275,21 +242,6 @@ mod tests {
         symlink_atomic(Path::new("a"), &link).unwrap();
         symlink_atomic(Path::new("b"), &link).unwrap();
         assert_eq!(fs::read_link(&link).unwrap(), Path::new("b"));
-    }
-
-    #[test]
-    fn poison_refuses_writes_after_first_failure() {
-        let poison = Poison::new("/data/log");
-        poison.guard(|| Ok::<_, FileError>(())).unwrap();
-        let failed = poison.guard(|| sync_dir(Path::new("/nonexistent/eccluster")));
-        assert!(failed.unwrap_err().is_not_found());
-        let mut tried = false;
-        let refused = poison.guard(|| {
-            tried = true;
-            Ok::<_, FileError>(())
-        });
-        assert!(refused.unwrap_err().to_string().contains("/data/log"));
-        assert!(!tried && poison.is_poisoned());
     }
 
     #[test]

@@ -29,6 +29,16 @@ pub enum RevisionSpec {
 #[error("{0:?} is neither a revision (47, r47) nor a commit id of 7 to 40 hex digits")]
 pub struct BadRevision(pub String);
 
+impl RevisionSpec {
+    /// Writes a number as `r47`, because a bare number may be taken for an abbreviated commit id.
+    pub fn unambiguous(&self) -> String {
+        match self {
+            Self::Number(number) => format!("r{number}"),
+            Self::Commit(id) => id.clone(),
+        }
+    }
+}
+
 impl FromStr for RevisionSpec {
     type Err = BadRevision;
 

@@ -91,11 +91,6 @@ pub struct Rollout {
 }
 
 impl Rollout {
-    /// What a user should know although nodes are healthy, a line for each service on a node.
-    pub fn warnings(&self) -> impl Iterator<Item = String> {
-        self.nodes.iter().flat_map(|(name, node)| node.warnings.iter().map(move |line| format!("{name}: {line}")))
-    }
-
     /// The sentence for a revision that is `unused`.
     pub fn unused_note(&self) -> Option<String> {
         self.unused.then(|| {
