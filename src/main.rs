@@ -15,7 +15,7 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 use config_plan::templates;
-use ec_agent::{isolate, recipe_steps};
+use ec_agent::isolate;
 use ec_daemon::control::record_panics;
 use ec_daemon::{command_line, relocation};
 
@@ -108,7 +108,7 @@ fn main() -> ExitCode {
 fn eccfg_main(arguments: Vec<OsString>) -> ExitCode {
     match arguments.get(1).and_then(|first| first.to_str()) {
         Some(isolate::NAME) => isolate::run(&arguments[1..]).into(),
-        Some(recipe_steps::NAME) => recipe_steps::run(&arguments[2..]).into(),
+        Some(agent_recipes::NAME) => agent_recipes::run(&arguments[2..]).into(),
         _ => eccfg::main(arguments, ec_agent::LINKED),
     }
 }

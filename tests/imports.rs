@@ -175,7 +175,9 @@ fn plans_and_templates_have_only_these_importers() {
 #[test]
 fn only_the_binary_imports_the_agent() {
     assert_eq!(importers("ec-agent"), ["eccluster"]);
-    assert_eq!(importers("agent-core"), ["ec-agent"]);
+    assert_eq!(importers("agent-recipes"), ["ec-agent", "eccluster"]);
+    assert_eq!(importers("agent-machine"), ["agent-recipes", "ec-agent"]);
+    assert_eq!(importers("agent-core"), ["agent-machine", "agent-recipes", "ec-agent"]);
 }
 
 /// The crates that depend on this one outside their tests, sorted.

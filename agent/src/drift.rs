@@ -4,6 +4,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use agent_core::work::node::Expected;
+use agent_machine::packages::{self, Database, Manager};
+use agent_machine::systemctl;
+use agent_recipes::is_down;
 use config_documents::schema::prerequisites::Package;
 use ec_wire::symptoms::Symptom;
 use ec_wire::sync::{blocking, locked};
@@ -11,8 +14,6 @@ use tokio::sync::watch;
 
 use super::downloads::Inspector;
 use super::install::Installer;
-use super::os::packages::{self, Database, Manager};
-use super::recipe_steps::{is_down, run_program, spool_shortage};
 
 /// Each look may start a few programs.
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -60,8 +61,7 @@ impl Watched {
         }
         for (service, units) in &self.expected.abandoned {
             let is_enabled = |unit: &&String| {
-                run_program(&["systemctl", "is-enabled", "--", unit])
-                    .is_ok_and(|shown| shown.stdout.trim() == "enabled")
+                systemctl::run(&["is-enabled", "--", unit]).is_ok_and(|shown| shown.stdout.trim() == "enabled")
             };
             if let Some(unit) = units.iter().find(is_enabled) {
                 let message =
@@ -99,10 +99,11 @@ impl Watched {
         found
     }
 
-    /// A Postfix whose settings cannot be read has no symptom here. Its probes report that.
+    /// A program whose settings cannot be read has no symptom here. Its probes report that.
     fn of_spool(&self) -> Option<Symptom> {
-        let service = self.expected.postfix.as_ref()?;
-        Some(Symptom::new("spool-full", service, spool_shortage().ok()??))
+        let service = self.expected.spooling.as_ref()?;
+        let recipe = agent_recipes::find(service.spool_recipe.as_ref()?)?;
+        Some(Symptom::new("spool-full", &service.name, recipe.spool_shortage().ok()??))
     }
 
     fn of_packages(&self) -> Vec<Symptom> {

@@ -4,16 +4,15 @@
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
+use agent_machine::program::print;
 use ec_wire::error::Chain;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::program::print;
-
 const DIRECTORY: &str = "/run/eccluster-recipes";
 
 /// Creates the directory of the notes if it is missing. Returns it, unless this user may not create it.
-pub(crate) fn notes_directory() -> Option<&'static Path> {
+pub fn notes_directory() -> Option<&'static Path> {
     let _ = std::fs::DirBuilder::new().mode(0o700).create(DIRECTORY);
     Some(Path::new(DIRECTORY)).filter(|directory| directory.is_dir())
 }

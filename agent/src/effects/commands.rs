@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use agent_core::work::commands::{Command, CommandKind, Ran};
 use agent_core::{Event, Service};
+use config_plan::reload::UnitReload;
 use ec_daemon::os::service_manager;
 use ec_wire::actions::Verb;
 use ec_wire::{StepReport, Target};
@@ -13,12 +14,10 @@ use ec_wire::{StepReport, Target};
 use super::Effects;
 use super::error::UpdaterError;
 use crate::install::InstallError;
-use crate::recipe_steps;
 use crate::services::command::{CommandLine, Role, why_failed};
 use crate::services::isolate::{self, View};
 use crate::services::leftover::since_boot;
 use crate::services::running::Units;
-use crate::services::systemd::{self, UnitCommand};
 use crate::services::verify;
 use crate::stop::Stop;
 
@@ -93,10 +92,10 @@ impl CommandRunner<'_> {
                 Some(self.staged(Role::Check, &self.service.check, scratch).run(self.stop).await)
             }
             CommandKind::CheckPaths { paths, .. } => {
-                Some(self.staged(Role::Check, &recipe_steps::paths::command(&paths), scratch).run(self.stop).await)
+                Some(self.staged(Role::Check, &agent_recipes::paths::command(&paths), scratch).run(self.stop).await)
             }
             CommandKind::Fetch(recipe) => {
-                let argv = ["eccfg", recipe_steps::NAME, &recipe, "fetch"].map(str::to_owned);
+                let argv = ["eccfg", agent_recipes::NAME, &recipe, "fetch"].map(str::to_owned);
                 Some(
                     CommandLine { timeout: self.effects.package_time, ..self.staged(Role::Fetch, &argv, None) }
                         .run(self.stop)
@@ -109,9 +108,9 @@ impl CommandRunner<'_> {
             CommandKind::Reload { past } => return self.reload(past).await,
             CommandKind::Verify { units } => {
                 self.touched.clone_from(&units);
-                let units = match UnitCommand::for_watching(&self.service.reload) {
-                    Some(reload) => reload.only(units),
-                    None => UnitCommand::of_units(&units),
+                let units = match &self.service.unit_reload {
+                    Some(reload) => reload.for_watching().only(units),
+                    None => UnitReload::of_units(&units),
                 };
                 Some(verify::hold(&self.verify(), self.service.settle, Units::new(units), self.stop).await)
             }
@@ -189,7 +188,7 @@ impl CommandRunner<'_> {
         self.ran.verb = self.ran.verb.max(Verb::take_marked(&mut report.output));
         let StepReport { service, step, ok, duration_ms, .. } = &report;
         tracing::info!(service, step, ok, duration_ms, "ran");
-        if !ok && systemd::is_interrupted(self.stop).await {
+        if !ok && self.stop.is_interrupted().await {
             tracing::info!(service, step, "interrupted by the stop of the agent; its next start resumes the update");
             return Err(Interrupted);
         }

@@ -4,14 +4,16 @@ use std::time::{Duration, Instant};
 
 use agent_core::Cause;
 use agent_core::work::commands::Proof;
+use agent_machine::has_systemd;
+use agent_machine::journal::{last_lines, own_lines};
+use agent_machine::output::shown_output;
+use agent_machine::processes::from_ticks;
+use agent_recipes::{failed_units, units_of_files};
 use ec_wire::sync::{blocking, locked};
 
 use super::commands::{CommandRunner, Interrupted};
-use crate::os;
-use crate::output::shown_output;
-use crate::recipe_steps::{failed_units, from_ticks, last_lines, own_lines, units_of_files};
 use crate::services::command::{Role, is_complaint};
-use crate::services::{proofs, systemd};
+use crate::services::proofs;
 
 /// A refusal counts once it has lasted so long. Without `verify`, nothing else waits for the end of a reload.
 const REFUSAL_PATIENCE: Duration = Duration::from_secs(5);
@@ -41,7 +43,7 @@ impl CommandRunner<'_> {
                 () = self.stop.expired() => return Err(Interrupted),
             };
             let is_refused = result.iter().flatten().any(|found| found.cause == Cause::Refused);
-            if (is_refused || result.is_err()) && systemd::is_interrupted(self.stop).await {
+            if (is_refused || result.is_err()) && self.stop.is_interrupted().await {
                 return Err(Interrupted);
             }
             if is_refused && is_loaded && begun.elapsed() < REFUSAL_PATIENCE {
@@ -59,7 +61,7 @@ impl CommandRunner<'_> {
     pub(super) async fn journals(&self) -> Journals {
         let service = &self.service;
         let since = self.effects.reloaded.get(&service.name).and_then(|ticks| from_ticks(ticks));
-        let Some(since) = since.filter(|_| os::has_systemd()) else { return Journals::default() };
+        let Some(since) = since.filter(|_| has_systemd()) else { return Journals::default() };
         let files = locked(&self.effects.installer).files_of(&service.install, None);
         let mut names = units_of_files(&files.iter().map(ToString::to_string).collect::<Vec<_>>());
         names.extend(service.units.iter().chain(&service.reloaded_units).chain(&self.touched).cloned());

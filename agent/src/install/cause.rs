@@ -28,10 +28,10 @@ impl InstallError {
     /// The directory that could not be written. Which of its files that was differs from attempt to attempt.
     pub(crate) fn directory(&self) -> Option<&Path> {
         match self {
-            Self::File(error) | Self::Journal(JournalError::File(error)) => match error {
-                FileError::Io { path, .. } => path.parent(),
-                FileError::Poisoned { path } => Some(path),
-            },
+            Self::File(error) | Self::Journal(JournalError::File(error)) => {
+                let FileError::Io { path, .. } = error;
+                path.parent()
+            }
             Self::Access(error) | Self::Journal(JournalError::Access(error)) => Path::new(error.path()).parent(),
             Self::Journal(_) | Self::Template(_) | Self::MissingSecrets(_) => None,
         }

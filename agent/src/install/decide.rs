@@ -150,7 +150,9 @@ impl<'a> Decision<'a> {
             return Ok(());
         };
         let undone = self.facts.undone;
-        let restores = undone.covers(path) && !undone.keeps_away(&entry.service, path);
+        // A retired container would start again with the machine's former file, so that file stays among the saved ones.
+        let would_start = undone.retired_containers.contains(&entry.service) && agent_recipes::starts_containers(path);
+        let restores = undone.covers(path) && !would_start;
         // The servers refuse such a deletion, but older commits have it.
         if config_plan::is_essential(path) && !restores && !self.facts.wanted.absent.contains_key(path) {
             self.set_former(path, None);

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use agent_core::work::files::Clash;
 use agent_core::{InstallEntry, MachinePath, Service, Services};
+use agent_recipes::Recipe;
 use config_documents::Files;
 use config_plan::preview::Content;
 use config_plan::templates::FILE_RULES;
@@ -20,8 +21,8 @@ use super::access::{self, Kind};
 use super::adopt::{self, Known, Selection, find_all};
 use super::change::is_within;
 use super::own::Waiting;
+use super::takeover::reloading_recipe;
 use super::wanted::{WantedFile, left_files, source_entries, wanted_files};
-use crate::recipe_steps;
 
 type WantedFiles = BTreeMap<MachinePath, WantedFile>;
 
@@ -63,8 +64,8 @@ impl Installer {
 
         wanted.retain(|_, file| file.service == service.name);
         found.leave_out_secrets(Some(&self.without_secrets(found.hashes())));
-        if service.reloading_recipe.as_deref() == Some("logins") {
-            leave_out_keys(&mut found, &wanted);
+        if let Some(recipe) = reloading_recipe(service) {
+            leave_out_keys(&mut found, &wanted, recipe);
         }
         let mut work = self.describe_found(&service.name, found, &wanted, &in_the_way);
         if let Some(waiting) = self.waiting().get(&service.name).filter(|_| query.paths.is_empty()) {
@@ -222,9 +223,9 @@ fn search(entries: &[InstallEntry], wanted: &WantedFiles, selection: &Selection)
 }
 
 /// An account's keys are adopted by adding them to its list.
-fn leave_out_keys(found: &mut Found, lists: &WantedFiles) {
+fn leave_out_keys(found: &mut Found, lists: &WantedFiles, recipe: &dyn Recipe) {
     for list in lists.values() {
-        for (path, keys) in recipe_steps::displaced_keys(&list.data) {
+        for (path, keys) in recipe.displaced_keys(&list.data) {
             found.left_out.push((path, format!("to keep them, add these keys to {}: {}", list.layer, keys.join(", "))));
             found.misses_edit = true;
         }

@@ -61,9 +61,7 @@ fn flags(table: Vec<Mount>) -> Vec<(String, MsFlags)> {
 
 /// The paths below a directory at which programs listen.
 pub(super) fn sockets_below(directory: &str) -> io::Result<Vec<String>> {
-    let table = std::fs::read_to_string("/proc/self/net/unix")?;
-    // No field before the path has a slash.
-    let paths = table.lines().filter_map(|line| line.find('/').map(|at| line[at..].to_owned()));
+    let paths = agent_machine::sockets::unix_paths()?.into_iter();
     Ok(paths.filter(|path| path.strip_prefix(directory).is_some_and(|rest| rest.starts_with('/'))).collect())
 }
 

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use agent_core::work::files::{Clash, OwnFile, OwnSearch};
 use agent_core::{Heads, InstallEntry, MachinePath, Service, Services, TreePath};
+use agent_machine::packaged;
 use config_documents::schema::databases::role_of_password;
 use config_plan::templates::EXTENSION;
 
@@ -15,8 +16,6 @@ use super::inventory::above;
 use super::origins::{Collision, Collisions, Consents, Digest, Listing};
 use super::wanted::{Permissions, Selected, Wanted, WantedError, WantedFile, source_entries, wanted_files};
 use super::{InstallError, Installer, Part, Request, access, adopt, takeover};
-use crate::recipe_steps;
-use crate::recipe_steps::packaged;
 
 /// By service.
 type Surveys = BTreeMap<String, Survey>;
@@ -163,7 +162,7 @@ impl Installer {
         }
         let Some((_, name)) = source.split_once(format!("/{}/", entry.install.from).as_str()) else { return false };
         let path = format!("{}/{}", entry.install.to, name.trim_suffix(EXTENSION));
-        !path.starts_with(recipe_steps::LISTS_OF_PEOPLE)
+        !path.starts_with(agent_recipes::LISTS_OF_PEOPLE)
             && self.inventory.files.get(path.as_str()).is_some_and(|file| file.layer == *source)
     }
 
@@ -195,11 +194,13 @@ impl Installer {
             let mut planned = BTreeSet::new();
             let mut passwords = BTreeMap::new();
             let unadopted = self.unadopted(service, request, selected);
-            let lists_people = service.reloading_recipe.as_deref() == Some("logins");
+            let recipe_of_people = takeover::reloading_recipe(service).filter(|recipe| recipe.lists_people());
             for (path, _) in selected.files.iter().filter(|(_, (name, _))| *name == service.name) {
                 let render = || self.render(&selected.only(path), request, service);
-                if lists_people && let Some(list) = render()? {
-                    for path in recipe_steps::displaced_keys(&list.data).into_keys() {
+                if let Some(recipe) = recipe_of_people
+                    && let Some(list) = render()?
+                {
+                    for path in recipe.displaced_keys(&list.data).into_keys() {
                         files.insert(MachinePath::new(&path), Digest::at(&path).unwrap_or_else(Digest::unknown));
                     }
                 }
@@ -209,7 +210,7 @@ impl Installer {
                 }
                 // A trial run has only a placeholder for the password.
                 if let Some(role) = role_of_password(path).filter(|_| !request.layers.is_hypothetical)
-                    && render()?.is_some_and(|file| recipe_steps::has_other_password(role, &file.data))
+                    && render()?.is_some_and(|file| agent_recipes::has_other_password(role, &file.data))
                 {
                     passwords.insert(path.clone(), Digest::at(path).unwrap_or_else(Digest::unknown));
                 }

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use agent_core::MachinePath;
+use agent_machine::mask;
 use ec_daemon::os::files::{self, FileError};
 use ec_wire::{HeldSecret, SecretBytes, SecretFetch};
 use memchr::memmem;
@@ -19,7 +20,6 @@ use super::saved::Saved;
 use super::wanted::{Selected, Wanted, WantedError, WantedFile};
 use super::{InstallError, Installer};
 use crate::install::lost_secrets::{LostSecrets, versions_in};
-use crate::mask;
 
 const DIRECTORY: &str = "secrets";
 /// A shorter value may be in any file by chance, so no saved file is removed for containing it alone.

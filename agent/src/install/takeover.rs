@@ -7,13 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use agent_core::work::files::{Clash, Takeover};
 use agent_core::{MachinePath, Service};
+use agent_recipes::Recipe;
 
 use super::change::is_within;
 use super::origins::{Collisions, Digest};
 use super::own::{Survey, as_collisions};
 use super::wanted::Selected;
 use super::{Installer, Request, access, adopt};
-use crate::recipe_steps;
 
 /// Where packages and generators have their units. dpkg knows a file by only one of the first two names.
 const SYSTEM_UNITS: [&str; 3] = ["/lib", "/usr/lib", "/run"];
@@ -82,7 +82,7 @@ impl Installer {
 /// Whether a service of containers gets a further file, which may define a container of the machine. It can take those
 /// over one by one, long after its first installation.
 pub(super) fn may_gain_container(service: &Service, survey: &Survey) -> bool {
-    service.runs_containers() && survey.planned.iter().any(|path| recipe_steps::may_take_over_container(path))
+    service.runs_containers() && survey.planned.iter().any(|path| agent_recipes::may_take_over_container(path))
 }
 
 /// Returns all files that a plan adds, changes or removes.
@@ -102,15 +102,16 @@ fn configuration(takeover: &Takeover, service: &Service, survey: &Survey) -> BTr
 
 /// Returns the files that come into effect only by a restart, if the service's `reload` makes one.
 fn unloaded(service: &Service, survey: &Survey, configuration: &BTreeSet<String>) -> BTreeSet<String> {
-    if service.reloading_recipe.as_deref() == Some("postgresql") {
-        recipe_steps::files_awaiting_restart(configuration)
-    } else if service.runs_containers() {
-        let planned: Vec<String> = survey.planned.iter().map(ToString::to_string).collect();
-        // Podman may not be installed yet. The recipe's steps report other errors before they stop a container.
-        recipe_steps::unloaded_by_containers(&planned, configuration).unwrap_or_default()
+    let planned: Vec<String> = survey.planned.iter().map(ToString::to_string).collect();
+    if let Some(found) = reloading_recipe(service).and_then(|recipe| recipe.unloaded(&planned, configuration)) {
+        found
     } else if service.only_restarts() {
-        recipe_steps::changed_since_start(&service.reloaded_units, &Vec::from_iter(configuration.clone()))
+        agent_recipes::changed_since_start(&service.reloaded_units, &Vec::from_iter(configuration.clone()))
     } else {
         BTreeSet::new()
     }
+}
+
+pub(super) fn reloading_recipe(service: &Service) -> Option<&'static dyn Recipe> {
+    agent_recipes::find(&service.reloading_recipe.as_ref()?.name)
 }

@@ -14,16 +14,15 @@ use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
+use agent_machine::output::Tail;
+use agent_machine::transcript::Transcript;
 use ec_daemon::os::process_group::ProcessGroup;
 use ec_wire::{NOT_FOUND_STATUS, StepReport};
 use tokio::net::unix::pipe;
 use tokio::process::Command;
 
 use super::leftover::Running;
-use crate::output::Tail;
-use crate::recipe_steps;
 use crate::stop::Stop;
-use crate::transcript::Transcript;
 
 /// How long a command has between SIGTERM and SIGKILL.
 pub(crate) const TERM_GRACE: Duration = Duration::from_secs(2);
@@ -142,7 +141,7 @@ impl CommandLine {
     }
 
     fn spawn(&self) -> io::Result<(ProcessGroup, pipe::Receiver)> {
-        let argv = recipe_steps::resolved(self.argv.as_slice());
+        let argv = agent_recipes::resolved(self.argv.as_slice());
         let Some((program, arguments)) = argv.split_first() else {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, "the command is empty"));
         };
@@ -262,8 +261,9 @@ async fn read_until_exit(group: &mut ProcessGroup, output: &pipe::Receiver, tail
 
 #[cfg(test)]
 mod tests {
+    use agent_machine::output::OUTPUT_LIMIT_BYTES;
+
     use super::*;
-    use crate::output::OUTPUT_LIMIT_BYTES;
 
     fn shell(script: &str, timeout: Duration) -> CommandLine {
         CommandLine {

@@ -15,6 +15,7 @@ use std::process::Command;
 
 use agent_core::work::commands::CANNOT_ISOLATE_STATUS;
 use clap::{Args as _, FromArgMatches as _};
+use ec_client::selinux;
 use ec_wire::error::Chain;
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
@@ -23,8 +24,6 @@ use nix::unistd::{getgid, getuid};
 use crate::install::Preview;
 use crate::install::preview::{self, PreviewError};
 use crate::install::sealed::{self, Tree};
-use crate::recipe_steps;
-use ec_client::selinux;
 
 /// The hidden command of `eccfg` that runs this module.
 pub const NAME: &str = "agent-isolate";
@@ -107,7 +106,7 @@ pub(crate) fn arguments(view: View<'_>, command: &[String]) -> Vec<OsString> {
     }
     all.extend(view.sealed.map(|_| OsString::from("--sealed")));
     all.push("--".into());
-    all.extend(recipe_steps::resolved(command));
+    all.extend(agent_recipes::resolved(command));
     all
 }
 
@@ -161,7 +160,7 @@ fn isolate(options: &Options) -> Result<Infallible, Error> {
 /// label with which nginx cannot start.
 fn discard_runtime_files(working_copy: &Path) -> Result<(), Error> {
     // The reload reads the notes of the check. As a mount of their own, they stay outside of the overlay.
-    if let Some(notes) = recipe_steps::notes_directory() {
+    if let Some(notes) = agent_recipes::notes_directory() {
         bind(notes, notes)?;
     }
     Ok(preview::cover_runtime_directory(working_copy)?)

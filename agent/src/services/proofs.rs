@@ -9,8 +9,11 @@ use std::io::{self, Read as _, Seek as _, Write as _};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use agent_core::work::commands::Proof;
+use agent_core::work::commands::{Proof, Prover};
 use agent_core::{Cause, Discrepancy};
+use agent_machine::has_systemd;
+use agent_machine::output::shown_output;
+use agent_recipes::{FSTAB, ProofProperties, Recipe, name_of, units_of_files};
 use ec_daemon::os::process_group;
 use ec_wire::symptoms::Symptom;
 use ec_wire::sync::{blocking, locked};
@@ -19,9 +22,6 @@ use rustix::fs::{MemfdFlags, memfd_create};
 use super::command::CREDENTIALS;
 use crate::drift::Expectations;
 use crate::install::Installer;
-use crate::os;
-use crate::output::shown_output;
-use crate::recipe_steps::{self, FSTAB, units_of_files};
 
 /// Longer than a few dialogues with a daemon that does not answer.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -49,14 +49,16 @@ pub(crate) async fn run(
     installer: &Arc<Mutex<Installer>>,
     variables: &[(String, OsString)],
 ) -> Result<Vec<Discrepancy>, ProofError> {
-    let is_of_units = proof.recipe == Proof::OF_UNITS;
-    if is_of_units && !os::has_systemd() {
+    let is_of_units = proof.prover == Prover::Units;
+    if is_of_units && !has_systemd() {
         return Ok(Vec::new());
     }
     let files = installed_files(proof, installer).await?;
-    // No other proof reads edited lines.
-    let edited =
-        if proof.recipe == "openssh" { locked(installer).edited_lines(&proof.entries) } else { BTreeMap::new() };
+    let edited = if properties(proof).reads_edited_lines {
+        locked(installer).edited_lines(&proof.entries)
+    } else {
+        BTreeMap::new()
+    };
     let has_settings = !files.is_empty() || !edited.is_empty();
     let mut units = proof.units.clone();
     if is_of_units {
@@ -70,7 +72,7 @@ pub(crate) async fn run(
     }
 
     let mut command = tokio::process::Command::new("/proc/self/exe");
-    command.args(["eccfg", recipe_steps::NAME, &proof.recipe, "prove"]).args(units).current_dir("/");
+    command.args(["eccfg", agent_recipes::NAME, name_of(&proof.prover), "prove"]).args(units).current_dir("/");
     for name in CREDENTIALS {
         command.env_remove(name);
     }
@@ -86,13 +88,17 @@ pub(crate) async fn run(
     Ok(for_reports(found))
 }
 
+fn properties(proof: &Proof) -> ProofProperties {
+    agent_recipes::find(name_of(&proof.prover)).map(Recipe::proof_properties).unwrap_or_default()
+}
+
 /// The proof before an update has none of the services' files, and has to note the mounts.
 fn changes_fstab(installer: &Mutex<Installer>) -> bool {
     locked(installer).changed_paths().values().flatten().any(|path| path.as_str() == FSTAB)
 }
 
 async fn installed_files(proof: &Proof, installer: &Arc<Mutex<Installer>>) -> io::Result<Vec<String>> {
-    let shared = proof.shared_directory;
+    let shared = if proof.includes_others { properties(proof).shared_directory } else { None };
     let installer = Arc::clone(installer);
     let entries = proof.entries.clone();
     let paths = blocking(move || locked(&installer).files_of(&entries, shared)).await.map_err(io::Error::other)?;
@@ -161,9 +167,7 @@ async fn repeat(proofs: &[Proof], installer: &Arc<Mutex<Installer>>, found: &Mut
     let mut results = vec![Vec::new(); proofs.len()];
     for round in (0..QUIET_ROUNDS).cycle() {
         for (proof, symptoms) in proofs.iter().zip(&mut results) {
-            // That one only reads a few files.
-            let is_cheap = proof.recipe == Proof::OF_KERNEL;
-            if round == 0 || is_cheap || !symptoms.is_empty() {
+            if round == 0 || properties(proof).is_cheap || !symptoms.is_empty() {
                 *symptoms = symptoms_of(proof, installer).await;
             }
         }
@@ -175,12 +179,12 @@ async fn repeat(proofs: &[Proof], installer: &Arc<Mutex<Installer>>, found: &Mut
 /// A program that does not answer has no symptom here. Its probes report that.
 async fn symptoms_of(proof: &Proof, installer: &Arc<Mutex<Installer>>) -> Vec<Symptom> {
     let found = run(proof, installer, &[]).await;
-    let found = found.inspect_err(|error| tracing::debug!(%error, proof.recipe, "a proof has no result"));
+    let found = found
+        .inspect_err(|error| tracing::debug!(%error, proof.recipe = name_of(&proof.prover), "a proof has no result"));
     let mut symptoms: Vec<Symptom> = Vec::new();
     for discrepancy in found.unwrap_or_default().into_iter().take(MOST_DISCREPANCIES) {
         let code = match discrepancy.cause {
-            Cause::Overridden if proof.recipe == Proof::OF_KERNEL => "sysctl-overridden",
-            Cause::Overridden => "setting-overridden",
+            Cause::Overridden => properties(proof).overridden_code.unwrap_or("setting-overridden"),
             Cause::Refused | Cause::NotLoaded | Cause::NeedsRestart => "not-in-force",
         };
         let subject = shown_output(discrepancy.subject.as_bytes());

@@ -9,11 +9,11 @@
 
 use std::time::{Duration, Instant};
 
+use agent_recipes::CRASHED;
 use ec_wire::StepReport;
 
 use super::command::{CommandLine, NOT_HELD};
 use super::running::{Event, Units};
-use crate::recipe_steps::CRASHED;
 use crate::stop::Stop;
 
 /// The bounds of the pause between two runs; it is a tenth of `settle`.

@@ -4,55 +4,65 @@
 
 use std::path::{Path, PathBuf};
 
-use super::error::{Result, fail, fail_on};
-use super::machine::files;
-use super::machine::program::{attempt, print, run};
-use super::probe::Daemon;
-use super::step::{Kind, Step};
+use agent_core::Discrepancy;
+use agent_machine::error::{Result, fail, fail_on};
+use agent_machine::program::{attempt, print, run};
+
+use crate::recipe::Recipe;
+use crate::shared::probe::Daemon;
+use crate::shared::{complaints, is_altered};
+use crate::step::{Kind, Step};
 
 /// The check runs as root, so it passes a zone whose file BIND cannot read.
-pub(super) const COMPLAINTS: [&str; 1] = ["not loaded due to errors"];
+const COMPLAINTS: [&str; 1] = ["not loaded due to errors"];
 /// How many of the changed zones `verify` compares. Each costs two processes, and a first update may have thousands.
 const VERIFIED_ZONES: usize = 20;
 
-pub(super) fn check(step: &Step) -> Result {
-    let output = attempt(&["named-checkconf", "-z"])?;
-    let lines = output.stdout.lines().chain(output.stderr.lines());
-    let messages = lines.filter(|line| !line.contains(": loaded serial ")).collect::<Vec<_>>().join("\n");
-    if !output.is_success {
-        return fail(messages);
-    }
-    let differs = |file: &Path| files::text(file) != files::text(files::before_update(file));
-    let zones = changed_zones(step)?;
-    fail_on(zones.iter().filter(|zone| zone.has_updates() && differs(&zone.file)).map(
-        |Zone { name, file, .. }| {
-            format!(
-                "{}: the zone {name} has dynamic updates, which this file would drop. Use nsupdate, or first run \
-             `rndc freeze {name}`, `rndc sync -clean {name}` and `eccfg adopt`",
-                file.display()
-            )
-        },
-    ))?;
-    print(&messages);
-    Ok(())
-}
+pub(crate) struct Bind;
 
-pub(super) fn reload(step: &Step) -> Result {
-    for zone in changed_zones(step)?.iter().filter(|zone| zone.is_dynamic && !zone.has_updates()) {
-        // BIND may not know the zone yet, or an operator has frozen it. `verify` tests the result.
-        let _ = zone.rndc("freeze");
-        let _ = zone.rndc("thaw");
+impl Recipe for Bind {
+    fn check(&self, step: &Step) -> Result {
+        let output = attempt(&["named-checkconf", "-z"])?;
+        let lines = output.stdout.lines().chain(output.stderr.lines());
+        let messages = lines.filter(|line| !line.contains(": loaded serial ")).collect::<Vec<_>>().join("\n");
+        if !output.is_success {
+            return fail(messages);
+        }
+        let zones = changed_zones(step)?;
+        fail_on(zones.iter().filter(|zone| zone.has_updates() && is_altered(&zone.file)).map(
+            |Zone { name, file, .. }| {
+                format!(
+                    "{}: the zone {name} has dynamic updates, which this file would drop. Use nsupdate, or first run \
+                 `rndc freeze {name}`, `rndc sync -clean {name}` and `eccfg adopt`",
+                    file.display()
+                )
+            },
+        ))?;
+        print(&messages);
+        Ok(())
     }
-    step.load(false)
-}
 
-pub(super) fn probe(step: &Step) -> Result {
-    Daemon::named("BIND", &["named"])?.ask_dns()?;
-    // The files may have no control channel.
-    if step.kind == Kind::Health || run(&["rndc", "status"]).is_err() {
-        return Ok(());
+    fn reload(&self, step: &Step) -> Result {
+        for zone in changed_zones(step)?.iter().filter(|zone| zone.is_dynamic && !zone.has_updates()) {
+            // BIND may not know the zone yet, or an operator has frozen it. `verify` tests the result.
+            let _ = zone.rndc("freeze");
+            let _ = zone.rndc("thaw");
+        }
+        step.load(false)
     }
-    changed_zones(step)?.iter().take(VERIFIED_ZONES).try_for_each(Zone::must_be_loaded)
+
+    fn probe(&self, step: &Step) -> Result {
+        Daemon::named("BIND", &["named"])?.ask_dns()?;
+        // The files may have no control channel.
+        if step.kind == Kind::Health || run(&["rndc", "status"]).is_err() {
+            return Ok(());
+        }
+        changed_zones(step)?.iter().take(VERIFIED_ZONES).try_for_each(Zone::must_be_loaded)
+    }
+
+    fn prove(&self, step: &Step) -> Result<Vec<Discrepancy>> {
+        Ok(complaints::since(step.reloaded, "named*", &COMPLAINTS))
+    }
 }
 
 /// A primary zone.

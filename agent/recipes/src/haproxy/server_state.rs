@@ -7,10 +7,10 @@ use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
 use std::path::PathBuf;
 
 use agent_core::{Cause, Discrepancy};
+use agent_machine::files;
 
-use crate::recipe_steps::includes;
-use crate::recipe_steps::machine::files;
-use crate::recipe_steps::step::Step;
+use crate::shared::includes;
+use crate::step::Step;
 
 /// What HAProxy's files say about its servers.
 #[derive(Default)]

@@ -6,12 +6,11 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
+use agent_machine::error::{Result, fail};
+use agent_machine::files;
+use agent_machine::program::{attempt, print, run, run_with_input};
 use nix::unistd::{Group, User, getgrouplist};
 use serde::{Deserialize, Serialize};
-
-use crate::recipe_steps::error::{Result, fail};
-use crate::recipe_steps::machine::files;
-use crate::recipe_steps::machine::program::{attempt, print, run, run_with_input};
 
 /// The ids that Debian and Fedora give to people.
 const PERSONAL_IDS: RangeInclusive<u32> = 1000..=60_000;

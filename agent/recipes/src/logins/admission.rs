@@ -4,14 +4,15 @@
 
 use std::path::{Path, PathBuf};
 
+use agent_machine::error::Result;
+use agent_machine::files;
+use agent_machine::program::{run, run_with_input};
+
 use super::account::Account;
 use super::key::Key;
 use super::list::Person;
 use super::{groups, pam};
-use crate::recipe_steps::error::Result;
-use crate::recipe_steps::machine::files;
-use crate::recipe_steps::machine::program::{run, run_with_input};
-use crate::recipe_steps::openssh::{Settings, Sshd, restart_command};
+use crate::shared::sshd::{Settings, Sshd, restart_command};
 
 /// No program of OpenSSH reads a shorter key.
 const MIN_RSA_BITS: u32 = 1024;

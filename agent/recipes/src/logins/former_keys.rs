@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use agent_machine::program::print;
+
 use super::account::Account;
 use super::key::Key;
 use super::list::People;
 use super::{Record, read_record};
-use crate::recipe_steps::machine::program::print;
 
 /// The files that an account's keys replace.
 const KEY_FILES: [&str; 2] = [".ssh/authorized_keys", ".ssh/authorized_keys2"];
@@ -14,7 +15,7 @@ const SHOWN_KEY_CHARS: usize = 12;
 
 /// Returns the public keys that this list would remove from accounts which no list has named before, by file. The check
 /// refuses a list that cannot be read.
-pub(crate) fn displaced_keys(list: &[u8]) -> BTreeMap<String, Vec<String>> {
+pub(super) fn displaced_keys(list: &[u8]) -> BTreeMap<String, Vec<String>> {
     let people: People = toml::from_str(&String::from_utf8_lossy(list)).unwrap_or_default();
     let record = read_record().unwrap_or_default();
     let mut displaced = BTreeMap::new();

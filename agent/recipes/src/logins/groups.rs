@@ -5,13 +5,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use agent_machine::error::Result;
+use agent_machine::program::{attempt, print, run};
 use serde::{Deserialize, Serialize};
 
 use super::account::{Account, is_group, is_listed_in};
 use super::list::Person;
-use crate::recipe_steps::error::Result;
-use crate::recipe_steps::machine::program::{attempt, print, run};
-use crate::recipe_steps::step::Step;
+use crate::step::Step;
 
 /// Their members can become root without sudo.
 const ROOT_GROUPS: [&str; 7] = ["root", "disk", "shadow", "docker", "lxd", "incus-admin", "libvirt"];

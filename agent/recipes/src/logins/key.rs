@@ -4,7 +4,7 @@
 
 use std::net::IpAddr;
 
-use crate::recipe_steps::machine::program::run;
+use agent_machine::program::run;
 
 const KIND_PREFIXES: [&str; 5] = ["ssh-", "ecdsa-", "sk-", "rsa-", "webauthn-"];
 /// Each also exists with `no-`.

@@ -3,14 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use agent_machine::error::{Error, Result, fail};
+use agent_machine::files;
 use config_documents::schema::prerequisites::is_account_name;
 use serde::Deserialize;
 
 use super::account::ADMIN_GROUPS;
-use crate::recipe_steps::error::{Error, Result, fail};
-use crate::recipe_steps::machine::files;
 
-pub(crate) const DIRECTORY: &str = "/etc/logins";
+pub const DIRECTORY: &str = "/etc/logins";
 
 /// By the names of their accounts.
 pub(super) type People = BTreeMap<String, Person>;

@@ -17,18 +17,19 @@ mod sudo;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use agent_core::{Discrepancy, RecipeProperties};
+use agent_machine::error::{Error, Result, fail, fail_on};
+use agent_machine::files::before_update;
+use agent_machine::program::{print, run_with_input};
 use ec_daemon::os::files;
 use serde::{Deserialize, Serialize};
 
 use self::account::{ADMIN_GROUPS, Access, Account, is_group};
-pub(crate) use self::former_keys::displaced_keys;
-pub(crate) use self::list::DIRECTORY as LISTS_OF_PEOPLE;
+pub use self::list::DIRECTORY as LISTS_OF_PEOPLE;
 use self::list::{People, Person};
-pub(super) use self::proof::{prove, shut_out_by};
-use super::error::{Error, Result, fail, fail_on};
-use super::machine::files::before_update;
-use super::machine::program::{print, run_with_input};
-use super::step::{Kind, Step};
+pub(crate) use self::proof::shut_out_by;
+use crate::recipe::Recipe;
+use crate::step::{Kind, Step};
 
 const RECORD: &str = "/var/lib/eccluster/logins.json";
 const SUDOERS: &str = "/etc/sudoers.d/eccluster-logins";
@@ -48,29 +49,106 @@ struct Given {
     groups: groups::Memberships,
 }
 
-pub(super) fn check(step: &Step) -> Result {
-    let people = list::read(Path::new(list::DIRECTORY))?;
-    for (name, person) in &people {
-        Account::find(name)?;
-        for key in &person.keys {
-            // A machine without ssh-keygen has no sshd yet.
-            if let Err(Error::Service(_)) = run_with_input(&["ssh-keygen", "-l", "-f", "-"], key.trim()) {
-                return fail(format!("{name} has an invalid public key"));
+pub(crate) struct Logins;
+
+impl Recipe for Logins {
+    fn properties(&self) -> RecipeProperties {
+        RecipeProperties { health_depends_on_users: true, ..RecipeProperties::default() }
+    }
+
+    fn check(&self, step: &Step) -> Result {
+        let people = list::read(Path::new(list::DIRECTORY))?;
+        for (name, person) in &people {
+            Account::find(name)?;
+            for key in &person.keys {
+                // A machine without ssh-keygen has no sshd yet.
+                if let Err(Error::Service(_)) = run_with_input(&["ssh-keygen", "-l", "-f", "-"], key.trim()) {
+                    return fail(format!("{name} has an invalid public key"));
+                }
             }
         }
+        if !people.values().any(Person::is_admin) {
+            return fail("the lists leave no person with a key and sudo");
+        }
+        let record = read_record()?;
+        let former = list::read(&before_update(Path::new(list::DIRECTORY))).unwrap_or_default();
+        warn_of_lost_sudo(&people, &record)?;
+        former_keys::warn_of_lost_keys(&people, &former, &record);
+        if step.undoes.is_some() {
+            return Ok(());
+        }
+        warn_of_unknown(&people, &former);
+        fail_on(proof::new_refusals(&people))
     }
-    if !people.values().any(Person::is_admin) {
-        return fail("the lists leave no person with a key and sudo");
+
+    fn reload(&self, step: &Step) -> Result {
+        let people = list::read(Path::new(list::DIRECTORY))?;
+        let mut record = read_record()?;
+        write_sudoers(&people)?;
+        // Departures first, so that no failure with another account delays them.
+        let leaving: Vec<String> = record.keys().filter(|name| !people.contains_key(*name)).cloned().collect();
+        for name in leaving {
+            dismiss(&name, &mut record, step)?;
+        }
+        let (absent, present): (Vec<_>, Vec<_>) = people.iter().partition(|(_, person)| person.absent);
+        for (name, person) in absent.into_iter().chain(present) {
+            follow_list(name, person, &mut record, step)?;
+        }
+        Ok(())
     }
-    let record = read_record()?;
-    let former = list::read(&before_update(Path::new(list::DIRECTORY))).unwrap_or_default();
-    warn_of_lost_sudo(&people, &record)?;
-    former_keys::warn_of_lost_keys(&people, &former, &record);
-    if step.undoes.is_some() {
-        return Ok(());
+
+    fn probe(&self, step: &Step) -> Result {
+        let people = list::read(Path::new(list::DIRECTORY))?;
+        let mut differences = Vec::new();
+        for name in people.iter().filter(|(_, person)| person.absent).map(|(name, _)| name) {
+            let Some(account) = Account::find(name)? else { continue };
+            if account.access(&account.shadow()?)?.expiry != Access::none().expiry {
+                differences.push(not_locked(name, "is listed as absent"));
+            }
+        }
+        for (name, given) in read_record()? {
+            let person = people.get(&name);
+            if person.is_some_and(|person| person.absent) {
+                continue;
+            }
+            let Some(account) = Account::find(&name)? else {
+                if person.is_some() {
+                    differences.push(format!("{name} has no account"));
+                }
+                continue;
+            };
+            let shadow = account.shadow()?;
+            let access = account.access(&shadow)?;
+            let Some(person) = person else {
+                if access.expiry != Access::none().expiry {
+                    differences.push(not_locked(&name, "has left the list"));
+                }
+                continue;
+            };
+            if step.kind == Kind::Health {
+                differences.extend(account.obstacle(&shadow).map(|obstacle| format!("{name} {obstacle}")));
+            }
+            let wanted = access_of(person, &given);
+            if access.expiry != wanted.expiry || access.admin_groups != wanted.admin_groups {
+                differences.push(format!("the expiry or the groups of {name} differ from the list"));
+            } else if access.keys != wanted.keys && step.kind == Kind::Health {
+                differences.push(format!("the keys in the home of {name} differ from the list"));
+            }
+        }
+        fail_on(differences)
     }
-    warn_of_unknown(&people, &former);
-    fail_on(proof::new_refusals(&people))
+
+    fn prove(&self, step: &Step) -> Result<Vec<Discrepancy>> {
+        proof::prove(step)
+    }
+
+    fn lists_people(&self) -> bool {
+        true
+    }
+
+    fn displaced_keys(&self, list: &[u8]) -> BTreeMap<String, Vec<String>> {
+        former_keys::displaced_keys(list)
+    }
 }
 
 /// A misspelt name locks no account. Only the update that lists it says so, because most machines may lack the account.
@@ -96,63 +174,6 @@ fn warn_of_lost_sudo(people: &People, record: &Record) -> Result {
         }
     }
     Ok(())
-}
-
-pub(super) fn reload(step: &Step) -> Result {
-    let people = list::read(Path::new(list::DIRECTORY))?;
-    let mut record = read_record()?;
-    write_sudoers(&people)?;
-    // Departures first, so that no failure with another account delays them.
-    let leaving: Vec<String> = record.keys().filter(|name| !people.contains_key(*name)).cloned().collect();
-    for name in leaving {
-        dismiss(&name, &mut record, step)?;
-    }
-    let (absent, present): (Vec<_>, Vec<_>) = people.iter().partition(|(_, person)| person.absent);
-    for (name, person) in absent.into_iter().chain(present) {
-        follow_list(name, person, &mut record, step)?;
-    }
-    Ok(())
-}
-
-pub(super) fn probe(step: &Step) -> Result {
-    let people = list::read(Path::new(list::DIRECTORY))?;
-    let mut differences = Vec::new();
-    for name in people.iter().filter(|(_, person)| person.absent).map(|(name, _)| name) {
-        let Some(account) = Account::find(name)? else { continue };
-        if account.access(&account.shadow()?)?.expiry != Access::none().expiry {
-            differences.push(not_locked(name, "is listed as absent"));
-        }
-    }
-    for (name, given) in read_record()? {
-        let person = people.get(&name);
-        if person.is_some_and(|person| person.absent) {
-            continue;
-        }
-        let Some(account) = Account::find(&name)? else {
-            if person.is_some() {
-                differences.push(format!("{name} has no account"));
-            }
-            continue;
-        };
-        let shadow = account.shadow()?;
-        let access = account.access(&shadow)?;
-        let Some(person) = person else {
-            if access.expiry != Access::none().expiry {
-                differences.push(not_locked(&name, "has left the list"));
-            }
-            continue;
-        };
-        if step.kind == Kind::Health {
-            differences.extend(account.obstacle(&shadow).map(|obstacle| format!("{name} {obstacle}")));
-        }
-        let wanted = access_of(person, &given);
-        if access.expiry != wanted.expiry || access.admin_groups != wanted.admin_groups {
-            differences.push(format!("the expiry or the groups of {name} differ from the list"));
-        } else if access.keys != wanted.keys && step.kind == Kind::Health {
-            differences.push(format!("the keys in the home of {name} differ from the list"));
-        }
-    }
-    fail_on(differences)
 }
 
 /// Only a change of the lists runs the reload again, so the message has the command.

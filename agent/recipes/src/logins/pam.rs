@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use crate::recipe_steps::machine::files;
+use agent_machine::files;
 
 /// sshd's file, and those that it includes on Debian and Fedora.
 const STACKS: [&str; 4] = ["sshd", "common-auth", "password-auth", "postlogin"];

@@ -3,23 +3,24 @@
 //! Invariants: nothing that a person can change fails an update. No refusal blocks a revert. A person's removal is
 //! refused only if no administrator could log in afterwards.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use agent_core::{Cause, Discrepancy};
+use agent_machine::error::{Error, Result};
+use agent_machine::files;
 
 use super::account::Account;
 use super::admission::{Admission, Barrier, has_expired};
 use super::key::Key;
 use super::list::{self, People, Person};
 use super::{groups, read_record, sudo};
-use crate::recipe_steps::error::{Error, Result};
-use crate::recipe_steps::machine::files;
-use crate::recipe_steps::openssh::Sshd;
-use crate::recipe_steps::step::Step;
+use crate::shared::discrepancy;
+use crate::shared::sshd::Sshd;
+use crate::step::Step;
 
 /// Never reports [`Cause::Refused`]. The check refuses instead, before any key is replaced.
-pub(crate) fn prove(step: &Step) -> Result<Vec<Discrepancy>> {
+pub(super) fn prove(step: &Step) -> Result<Vec<Discrepancy>> {
     let people = list::read(Path::new(list::DIRECTORY))?;
     let record = read_record()?;
     let mut found = Vec::new();
@@ -201,8 +202,4 @@ fn password_obstacle(name: &str, account: &Account, sshd: Option<&Sshd>) -> Opti
 
 fn overridden(name: &str, barrier: Barrier) -> Discrepancy {
     discrepancy(Cause::Overridden, name.to_owned(), barrier.message, barrier.remedy)
-}
-
-fn discrepancy(cause: Cause, subject: String, message: String, remedy: String) -> Discrepancy {
-    Discrepancy { cause, subject, committed: String::new(), files: BTreeSet::new(), message, remedy }
 }

@@ -7,13 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use agent_core::{Cause, Discrepancy};
+use agent_machine::files;
+use agent_machine::processes::uptime;
+use agent_machine::program::{attempt, run_with_input};
 use serde::{Deserialize, Serialize};
 
 use super::SUDOERS;
-use crate::recipe_steps::machine::files;
-use crate::recipe_steps::machine::processes::uptime;
-use crate::recipe_steps::machine::program::{attempt, run_with_input};
-use crate::recipe_steps::step::Step;
+use crate::step::Step;
 
 const MAIN: &str = "/etc/sudoers";
 /// Rules and groups from a directory service change without a trace in the files.

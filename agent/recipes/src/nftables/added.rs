@@ -4,9 +4,10 @@
 
 use std::collections::BTreeMap;
 
+use agent_machine::error::Result;
+
 use super::Rules;
-use crate::recipe_steps::error::Result;
-use crate::recipe_steps::machine::note::Note;
+use crate::note::Note;
 
 const NOTE: &str = "firewall-rules";
 

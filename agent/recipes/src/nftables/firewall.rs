@@ -6,13 +6,13 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use agent_machine::Obstacle;
+use agent_machine::files::{read_record, write_record};
+use agent_machine::program::{run, run_with_input};
 use ec_daemon::os::files;
-use ec_wire::error::Chain;
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::{Obstacle, firewall_restart};
-use crate::recipe_steps::{Rules, run_program, run_with_input};
+use super::{Rules, restart};
 
 /// Our daemons keep their own tables right.
 pub(super) const OWN_PREFIX: &str = "eccluster";
@@ -34,20 +34,20 @@ struct Table {
 
 /// `firewall.json` in the agent's data directory.
 #[derive(Clone)]
-pub(crate) struct FormerRules(PathBuf);
+pub struct FormerRules(PathBuf);
 
 impl FormerRules {
-    pub(crate) fn new(data: &Path) -> Self {
+    pub fn new(data: &Path) -> Self {
         Self(data.join("firewall.json"))
     }
 
     /// Before the firewall's first start.
-    pub(crate) fn save(&self) -> Result<(), Obstacle> {
+    pub fn save(&self) -> Result<(), Obstacle> {
         self.write(&Saved { tables: present()?, is_due: false })
     }
 
     /// Before it leaves, while its files are in place.
-    pub(crate) fn add_others(&self) -> Result<(), Obstacle> {
+    pub fn add_others(&self) -> Result<(), Obstacle> {
         let mut saved = self.read();
         let own = Rules::installed().tables;
         saved.tables.extend(present()?.into_iter().filter(|(name, _)| !own.contains(name)));
@@ -56,7 +56,7 @@ impl FormerRules {
     }
 
     /// Loads the tables that the kernel lacks, if the firewall is leaving.
-    pub(crate) fn restore(&self) -> Result<(), Obstacle> {
+    pub fn restore(&self) -> Result<(), Obstacle> {
         let saved = self.read();
         if !saved.is_due {
             return Ok(());
@@ -79,11 +79,11 @@ impl FormerRules {
     }
 
     /// Restores them for the last time, and the unit with them.
-    pub(crate) fn finish(&self) -> Result<(), Obstacle> {
+    pub fn finish(&self) -> Result<(), Obstacle> {
         if self.read().is_due {
             self.restore()?;
-            firewall_restart::restore_unit()?;
-            files::remove(&self.0).map_err(|error| Obstacle::Temporary(Chain(&error).to_string()))?;
+            restart::restore_unit()?;
+            files::remove(&self.0).map_err(restart::temporary)?;
         }
         Ok(())
     }
@@ -97,18 +97,8 @@ impl FormerRules {
     }
 }
 
-/// A record that is missing or damaged is empty.
-pub(super) fn read_record<T: DeserializeOwned + Default>(path: &Path) -> T {
-    serde_json::from_slice(&std::fs::read(path).unwrap_or_default()).unwrap_or_default()
-}
-
-pub(super) fn write_record(path: &Path, record: &impl Serialize) -> Result<(), Obstacle> {
-    let text = serde_json::to_vec(record).expect("its maps have strings as keys");
-    files::write_atomic(path, &text, 0o600).map_err(|error| Obstacle::Temporary(Chain(&error).to_string()))
-}
-
 fn names() -> Result<Vec<String>, Obstacle> {
-    Ok(run_program(&["nft", "list", "tables"])?.stdout.lines().map(str::to_owned).collect())
+    Ok(run(&["nft", "list", "tables"])?.stdout.lines().map(str::to_owned).collect())
 }
 
 fn present() -> Result<BTreeMap<String, Table>, Obstacle> {
@@ -119,7 +109,7 @@ fn present() -> Result<BTreeMap<String, Table>, Obstacle> {
             continue;
         }
         // Another program may have deleted it meanwhile.
-        let Ok(listed) = run_program(&["nft", "list", "table", family, name]) else { continue };
+        let Ok(listed) = run(&["nft", "list", "table", family, name]) else { continue };
         let table = of_iptables(family, name, &listed.stdout)
             .unwrap_or_else(|| Table { loader: ["nft", "--file", "-"].map(str::to_owned).into(), text: listed.stdout });
         tables.insert(line, table);
@@ -138,6 +128,6 @@ fn of_iptables(family: &str, name: &str, listed: &str) -> Option<Table> {
     if !chains.iter().any(|chain| listed.contains(&format!("chain {chain} {{"))) {
         return None;
     }
-    let text = run_program(&[&format!("{program}-save"), "--table", name]).ok()?.stdout;
+    let text = run(&[&format!("{program}-save"), "--table", name]).ok()?.stdout;
     text.lines().any(|line| line == "COMMIT").then(|| Table { loader: vec![format!("{program}-restore")], text })
 }

@@ -4,54 +4,71 @@
 //! Non-goal: comparing the text of rules, which nft lists in another form than it reads.
 
 mod added;
+pub mod firewall;
+pub mod reload;
+mod restart;
 mod rules;
 mod syntax;
 
-use std::collections::BTreeSet;
 use std::path::Path;
 
-use agent_core::{Cause, Discrepancy};
+use agent_core::{Cause, Discrepancy, is_same_unit};
+use agent_machine::error::{Result, fail_on};
+use agent_machine::program::run;
+use agent_machine::{files, systemctl};
 
-pub(crate) use self::added::AddedRules;
-pub(crate) use self::rules::Rules;
-use self::rules::main_file;
-use super::error::{Result, fail_on};
-use super::machine::files;
-use super::machine::program::run;
-use super::step::Step;
+use self::added::AddedRules;
+use self::rules::{Rules, main_file};
+use crate::recipe::Recipe;
+use crate::shared::discrepancy;
+use crate::step::Step;
 
+/// Its stop removes the tables of all programs.
+pub const UNIT: &str = "nftables";
 /// The kinds of interfaces that a program creates. A container gets others, such as `veth`, before it boots.
 const CREATED_KINDS: [&str; 9] = ["bond", "bridge", "dummy", "ppp", "tun", "vlan", "vrf", "vxlan", "wireguard"];
 
-pub(super) fn probe() -> Result {
-    let mut tables = Rules::installed().tables;
-    for loaded in run(&["nft", "list", "tables"])?.stdout.lines() {
-        tables.remove(loaded);
+pub(crate) struct Nftables;
+
+impl Recipe for Nftables {
+    fn probe(&self, _: &Step) -> Result {
+        let mut tables = Rules::installed().tables;
+        for loaded in run(&["nft", "list", "tables"])?.stdout.lines() {
+            tables.remove(loaded);
+        }
+        fail_on(tables.iter().map(|table| format!("the {table} is not loaded")))
     }
-    fail_on(tables.iter().map(|table| format!("the {table} is not loaded")))
+
+    fn prove(&self, step: &Step) -> Result<Vec<Discrepancy>> {
+        let rules = Rules::installed();
+        let mut found = compare_chains(&rules, &Rules::loaded(&rules.tables)?);
+        for file in &step.installed {
+            if is_ignored(file, &rules)? {
+                let file = file.display().to_string();
+                let message = format!("{file} is not loaded, because no file includes it");
+                found.push(not_loaded(
+                    &file,
+                    message,
+                    format!("add `include \"{file}\"` to {}", main_file().display()),
+                ));
+            }
+        }
+        for name in &rules.interfaces {
+            if is_created_interface(name)? && loads_before_network()? {
+                let message =
+                    format!("no rule will load at boot, because `iif` or `oif` names {name}, which is created later");
+                found.push(not_loaded(name, message, "write `iifname` or `oifname` instead".to_owned()));
+            }
+        }
+        Ok(found)
+    }
 }
 
-pub(super) fn prove(step: &Step) -> Result<Vec<Discrepancy>> {
-    let rules = Rules::installed();
-    let mut found = compare_chains(&rules, &Rules::loaded(&rules.tables)?);
-    for file in &step.installed {
-        if is_ignored(file, &rules)? {
-            let file = file.display().to_string();
-            let message = format!("{file} is not loaded, because no file includes it");
-            found.push(not_loaded(&file, message, format!("add `include \"{file}\"` to {}", main_file().display())));
-        }
-    }
-    for name in &rules.interfaces {
-        if is_created_interface(name)? && loads_before_network()? {
-            let message =
-                format!("no rule will load at boot, because `iif` or `oif` names {name}, which is created later");
-            found.push(not_loaded(name, message, "write `iifname` or `oifname` instead".to_owned()));
-        }
-    }
-    Ok(found)
+pub fn is_firewall(unit: &str) -> bool {
+    is_same_unit(unit, UNIT)
 }
 
-/// A missing table is left to [`probe`].
+/// A missing table is left to the probe.
 fn compare_chains(rules: &Rules, loaded: &Rules) -> Vec<Discrepancy> {
     let added = AddedRules::read();
     let reload = "run `systemctl reload nftables`";
@@ -104,12 +121,11 @@ fn is_created_interface(name: &str) -> Result<bool> {
 
 /// True for the unit of the package. An operator may have made it wait, try again, or create the interface.
 fn loads_before_network() -> Result<bool> {
-    let shown = run(&["systemctl", "show", "--property=Before,ExecStartPre,Restart", "nftables.service"])?.stdout;
+    let shown = systemctl::run(&["show", "--property=Before,ExecStartPre,Restart", "nftables.service"])?.stdout;
     Ok(shown.contains("network-pre.target") && shown.contains("Restart=no") && !shown.contains("ExecStartPre={"))
 }
 
 /// It concerns all files, because nft loads them as one.
 fn not_loaded(subject: &str, message: String, remedy: String) -> Discrepancy {
-    let subject = subject.to_owned();
-    Discrepancy { cause: Cause::NotLoaded, subject, committed: String::new(), files: BTreeSet::new(), message, remedy }
+    discrepancy(Cause::NotLoaded, subject.to_owned(), message, remedy)
 }

@@ -8,11 +8,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+use agent_machine::Obstacle;
+use agent_machine::files::{read_record, write_record};
+use agent_machine::program::{run, run_with_input};
 use serde::{Deserialize, Serialize};
 
-use super::firewall::{FormerRules, OWN_PREFIX, read_record, write_record};
-use super::{Obstacle, firewall_restart};
-use crate::recipe_steps::{AddedRules, Rules, run_program, run_with_input};
+use super::firewall::{FormerRules, OWN_PREFIX};
+use super::{AddedRules, Rules, restart};
 
 /// In the data directory: [`FirewallReload::declared`].
 const RECORD: &str = "firewall-tables.json";
@@ -28,7 +30,7 @@ enum Origin {
 }
 
 /// A reload that has begun.
-pub(crate) struct FirewallReload {
+pub struct FirewallReload {
     data: PathBuf,
     rules: Rules,
     before: Rules,
@@ -39,7 +41,7 @@ pub(crate) struct FirewallReload {
 }
 
 /// Records what the installed files declare, before an update replaces them. The agent may never have loaded them.
-pub(crate) fn note_former_rules(data: &Path) -> Result<(), Obstacle> {
+pub fn note_former_rules(data: &Path) -> Result<(), Obstacle> {
     let mut declared = read(data);
     let rules = Rules::installed();
     for object in rules.tables.iter().chain(rules.chains.keys()) {
@@ -51,9 +53,9 @@ pub(crate) fn note_former_rules(data: &Path) -> Result<(), Obstacle> {
 
 impl FirewallReload {
     /// Records what the installed files declare.
-    pub(crate) fn begin(data: &Path, restarts: bool) -> Result<Self, Obstacle> {
+    pub fn begin(data: &Path, restarts: bool) -> Result<Self, Obstacle> {
         if restarts {
-            firewall_restart::restore_unit()?;
+            restart::restore_unit()?;
         }
         let mut declared = read(data);
         let rules = Rules::installed();
@@ -72,7 +74,7 @@ impl FirewallReload {
     }
 
     /// After a successful reload: deletes what was created and is no longer declared. Returns warnings.
-    pub(crate) fn finish(mut self) -> Result<Vec<String>, Obstacle> {
+    pub fn finish(mut self) -> Result<Vec<String>, Obstacle> {
         let after = loaded()?;
         let mut warnings = self.losses(&after);
         for table in self.rules.growing_tables() {
@@ -105,9 +107,9 @@ impl FirewallReload {
     /// A restart may keep the tables only if loading the files removes their former rules.
     fn adapt_unit(&self) -> Result<(), Obstacle> {
         if self.restarts || !self.rules.growing_tables().is_empty() {
-            return firewall_restart::restore_unit();
+            return restart::restore_unit();
         }
-        firewall_restart::spare_tables()
+        restart::spare_tables()
     }
 
     /// Returns a warning for each table that the reload has taken from other programs, or in which it has taken chains.
@@ -156,7 +158,7 @@ fn store(data: &Path, declared: &BTreeMap<String, Origin>) -> Result<(), Obstacl
 
 /// The kernel's tables and chains, without their rules.
 fn loaded() -> Result<Rules, Obstacle> {
-    Ok(Rules::of(&run_program(&["nft", "list", "chains"])?.stdout))
+    Ok(Rules::of(&run(&["nft", "list", "chains"])?.stdout))
 }
 
 /// Deletes tables and chains in one transaction.

@@ -6,11 +6,9 @@
 
 use std::path::Path;
 
+use agent_machine::{Obstacle, has_systemd, systemctl};
 use ec_daemon::os::files;
 use ec_wire::error::Chain;
-
-use super::Obstacle;
-use crate::recipe_steps::run_program;
 
 /// It is outside of `/etc`, where services install and adopt units. systemd reads it before the operator's drop-ins.
 const DROP_IN: &str = "/usr/local/lib/systemd/system/nftables.service.d/00-eccluster.conf";
@@ -23,13 +21,13 @@ ExecStop=/bin/sh -c 'systemctl list-jobs --no-legend %n | grep -qw restart || ex
 
 /// Installs the drop-in.
 pub(super) fn spare_tables() -> Result<(), Obstacle> {
-    if !super::has_systemd() || !has_stop_of_package()? {
+    if !has_systemd() || !has_stop_of_package()? {
         return Ok(());
     }
     let path = Path::new(DROP_IN);
     files::create_dirs(path.parent().expect("the path has a directory"), 0o755).map_err(temporary)?;
     files::write_atomic(path, TEXT.as_bytes(), 0o644).map_err(temporary)?;
-    run_program(&["systemctl", "daemon-reload"])?;
+    systemctl::daemon_reload()?;
     Ok(())
 }
 
@@ -38,17 +36,17 @@ pub(super) fn restore_unit() -> Result<(), Obstacle> {
     let path = Path::new(DROP_IN);
     if path.exists() {
         files::remove(path).map_err(temporary)?;
-        run_program(&["systemctl", "daemon-reload"])?;
+        systemctl::daemon_reload()?;
     }
     Ok(())
 }
 
 /// False once the drop-in is in effect.
 fn has_stop_of_package() -> Result<bool, Obstacle> {
-    let shown = run_program(&["systemctl", "show", "--property=ExecStop", "nftables.service"])?.stdout;
+    let shown = systemctl::run(&["show", "--property=ExecStop", "nftables.service"])?.stdout;
     Ok(shown.lines().count() == 1 && shown.contains("bin/nft flush ruleset ;"))
 }
 
-fn temporary(error: impl std::error::Error + 'static) -> Obstacle {
+pub(super) fn temporary(error: impl std::error::Error + 'static) -> Obstacle {
     Obstacle::Temporary(Chain(&error).to_string())
 }

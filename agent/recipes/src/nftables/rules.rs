@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+use agent_machine::error::Result;
+use agent_machine::files;
+use agent_machine::program::run;
+
 use super::syntax::{Statement, statements};
-use crate::recipe_steps::error::Result;
-use crate::recipe_steps::machine::files;
-use crate::recipe_steps::machine::program::run;
 
 /// As deep as nft follows `include`.
 const DEPTH: u8 = 16;

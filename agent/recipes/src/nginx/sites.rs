@@ -1,22 +1,17 @@
-//! The sites that nginx or Apache ignore, although their check passes.
+//! The sites that nginx ignores, although its check passes.
 
 use std::collections::BTreeSet;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use agent_core::{Cause, Discrepancy};
+use agent_machine::error::Result;
+use agent_machine::files;
+use agent_machine::program::run;
 
-use crate::recipe_steps::error::Result;
-use crate::recipe_steps::includes;
-use crate::recipe_steps::machine::files;
-use crate::recipe_steps::machine::processes::uptime;
-use crate::recipe_steps::machine::program::run;
-use crate::recipe_steps::step::Step;
+use crate::shared::web::{cached, unread_sites};
+use crate::step::Step;
 
-/// After this time, an edit outside of the program's directory is noticed too.
-const CACHE_SECONDS: u64 = 3600;
-
-pub(super) fn ignored_by_nginx(step: &Step) -> Result<Vec<Discrepancy>> {
+pub(super) fn ignored(step: &Step) -> Result<Vec<Discrepancy>> {
     cached(step, "/etc/nginx", || {
         let dump = run(&["nginx", "-T"])?;
         let headers = dump.stdout.lines().filter_map(|line| line.strip_prefix("# configuration file "));
@@ -28,56 +23,6 @@ pub(super) fn ignored_by_nginx(step: &Step) -> Result<Vec<Discrepancy>> {
         found.dedup_by(|one, other| one.subject == other.subject);
         Ok(found)
     })
-}
-
-pub(super) fn ignored_by_apache(step: &Step) -> Result<Vec<Discrepancy>> {
-    let is_debian = Path::new("/etc/apache2/envvars").exists();
-    cached(step, if is_debian { "/etc/apache2" } else { "/etc/httpd" }, || {
-        let dump = run(&[if is_debian { "apachectl" } else { "httpd" }, "-t", "-D", "DUMP_INCLUDES"])?;
-        let entries = dump.stdout.lines().filter_map(|line| line.split_once(") "));
-        let read: Vec<&Path> = entries.map(|(_, file)| Path::new(file)).collect();
-        Ok(unread_sites("Apache", step, &read))
-    })
-}
-
-/// Asks again only if a file has changed. The programs load all certificates for a dump, and may log their warnings.
-fn cached(step: &Step, directory: &str, ask: impl FnOnce() -> Result<Vec<Discrepancy>>) -> Result<Vec<Discrepancy>> {
-    let mut state = vec![(uptime().as_secs() / CACHE_SECONDS).to_string()];
-    for file in files::below(Path::new(directory)).iter().chain(&step.installed) {
-        let changed =
-            file.metadata().ok().filter(|found| found.is_file()).map(|found| (found.ctime(), found.ctime_nsec()));
-        state.push(format!("{} {changed:?}", file.display()));
-    }
-    let state = files::digest(state);
-    let note = step.note("sites");
-    if let Some((noted, found)) = note.read::<(String, Vec<Discrepancy>)>()
-        && noted == state
-    {
-        return Ok(found);
-    }
-    let found = ask()?;
-    note.write(&(state, &found));
-    Ok(found)
-}
-
-fn unread_sites(program: &str, step: &Step, read: &[&Path]) -> Vec<Discrepancy> {
-    let Some(main) = read.first() else { return Vec::new() };
-    let remedy = format!("give it a name that {} includes, or remove it", main.display());
-    let unread = includes::unread(&step.installed, read).into_iter().filter(|file| is_meant_to_be_read(file));
-    unread.map(|file| includes::discrepancy(program, &file, &remedy)).collect()
-}
-
-/// True for a `*.conf` in a directory of drop-ins, and for any file that declares a site.
-fn is_meant_to_be_read(file: &Path) -> bool {
-    let statements = includes::statements(file);
-    let directory = file.parent().map(files::name).unwrap_or_default();
-    let is_drop_in =
-        files::name(file).ends_with(".conf") && (directory.ends_with(".d") || directory.ends_with("-enabled"));
-    (is_drop_in && !statements.is_empty()) || statements.iter().any(|line| opens_site(line))
-}
-
-fn opens_site(line: &str) -> bool {
-    line.starts_with("<VirtualHost") || line.split_once('{').is_some_and(|(name, _)| name.trim() == "server")
 }
 
 /// Reads `conflicting server name "NAME" on ADDRESS, ignored`. The first server with a name keeps it.

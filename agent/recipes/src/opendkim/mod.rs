@@ -1,15 +1,16 @@
 //! OpenDKIM. A restart fails the mail that it is signing, so it is reloaded wherever that has the same result.
 
 use std::io::{self, Read, Write};
-use std::os::unix::net::UnixStream;
 use std::path::Path;
 
-use super::error::{Error, Result, fail};
-use super::machine::program::{Output, attempt, print, run};
-use super::machine::{files, sockets};
-use super::probe::{Daemon, PATIENCE, connect};
-use super::startup::Startup;
-use super::step::Step;
+use agent_machine::error::{Error, Result, fail};
+use agent_machine::program::{Output, attempt, print, run};
+use agent_machine::{files, sockets};
+
+use crate::recipe::Recipe;
+use crate::shared::probe::{Daemon, connect, connect_unix};
+use crate::shared::startup::Startup;
+use crate::step::Step;
 
 const CONFIG: &str = "/etc/opendkim.conf";
 const STARTUP: Startup = Startup { process: "opendkim", path: CONFIG, needs_restart };
@@ -17,24 +18,55 @@ const STARTUP: Startup = Startup { process: "opendkim", path: CONFIG, needs_rest
 const AT_START: &str = "socket userid umask pidfile background basedirectory changerootdirectory autorestart syslog \
                         enablecoredumps milterdebug querycache popdbfile include";
 
-pub(super) fn check(step: &Step) -> Result {
-    STARTUP.remember(step);
-    print(&run(&["opendkim", "-n", "-x", CONFIG])?.stderr);
-    // OpenDKIM opens the keys of a table only when it has a mail to sign.
-    let table = setting("KeyTable").unwrap_or_default();
-    let table = table.trim_start_matches("refile:").trim_start_matches("file:");
-    for (number, line) in (1_u32..).zip(files::text(table).lines()) {
-        let key = line.split('#').next().unwrap_or_default().splitn(3, ':').nth(2).unwrap_or_default().trim();
-        let is_changed = [CONFIG, table, key].iter().any(|file| step.changes(Path::new(file)));
-        if !is_changed || !key.starts_with('/') || key.contains('%') {
-            continue;
+pub(crate) struct OpenDkim;
+
+impl Recipe for OpenDkim {
+    fn check(&self, step: &Step) -> Result {
+        STARTUP.remember(step);
+        print(&run(&["opendkim", "-n", "-x", CONFIG])?.stderr);
+        // OpenDKIM opens the keys of a table only when it has a mail to sign.
+        let table = setting("KeyTable").unwrap_or_default();
+        let table = table.trim_start_matches("refile:").trim_start_matches("file:");
+        for (number, line) in (1_u32..).zip(files::text(table).lines()) {
+            let key = line.split('#').next().unwrap_or_default().splitn(3, ':').nth(2).unwrap_or_default().trim();
+            let is_changed = [CONFIG, table, key].iter().any(|file| step.changes(Path::new(file)));
+            if !is_changed || !key.starts_with('/') || key.contains('%') {
+                continue;
+            }
+            if as_daemon(&["test", "-r", key]).is_err() {
+                return fail(format!("{table}:{number}: OpenDKIM's user cannot read {key}"));
+            }
+            check_key(key)?;
         }
-        if as_daemon(&["test", "-r", key]).is_err() {
-            return fail(format!("{table}:{number}: OpenDKIM's user cannot read {key}"));
-        }
-        check_key(key)?;
+        setting("KeyFile").map_or(Ok(()), |key| check_key(&key))
     }
-    setting("KeyFile").map_or(Ok(()), |key| check_key(&key))
+
+    fn reload(&self, step: &Step) -> Result {
+        // At its start it reads its files as root. If it cannot read them at a reload, it keeps the old ones.
+        let can_reload = as_daemon(&["opendkim", "-n", "-x", CONFIG]).is_ok();
+        STARTUP.load(step, can_reload && setting("Include").is_none() && setting("ChangeRootDirectory").is_none())
+    }
+
+    fn restart(&self, step: &Step) -> Result {
+        self.reload(step)
+    }
+
+    fn probe(&self, _: &Step) -> Result {
+        let daemon = Daemon::named("OpenDKIM", &["opendkim"])?;
+        if let Some(address) = daemon.address(|_| true) {
+            return connect(address).and_then(negotiate).map_err(|error| Error::silent(address, error));
+        }
+        let socket = daemon.option("-p").or_else(|| setting("Socket")).unwrap_or_default();
+        let path = socket.trim_start_matches("local:").trim_start_matches("unix:");
+        if !path.starts_with('/') || !sockets::are_visible() {
+            return daemon.must_listen();
+        }
+        connect_unix(path).and_then(negotiate).map_err(|error| Error::silent(path, error))
+    }
+
+    fn has_proof(&self) -> bool {
+        false
+    }
 }
 
 /// OpenDKIM starts with any content, and then defers each mail that it should sign.
@@ -49,30 +81,6 @@ fn check_key(path: &str) -> Result {
         text.starts_with(['0', 'M']) || text.contains("<secret ")
     };
     if is_key { Ok(()) } else { fail(format!("{path}: invalid private key")) }
-}
-
-pub(super) fn reload(step: &Step) -> Result {
-    // At its start it reads its files as root. If it cannot read them at a reload, it keeps the old ones.
-    let can_reload = as_daemon(&["opendkim", "-n", "-x", CONFIG]).is_ok();
-    STARTUP.load(step, can_reload && setting("Include").is_none() && setting("ChangeRootDirectory").is_none())
-}
-
-pub(super) fn probe() -> Result {
-    let daemon = Daemon::named("OpenDKIM", &["opendkim"])?;
-    if let Some(address) = daemon.address(|_| true) {
-        return connect(address).and_then(negotiate).map_err(|error| Error::silent(address, error));
-    }
-    let option = daemon.processes[0].arguments().into_iter().skip_while(|word| word != "-p").nth(1);
-    let socket = option.or_else(|| setting("Socket")).unwrap_or_default();
-    let path = socket.trim_start_matches("local:").trim_start_matches("unix:");
-    if !path.starts_with('/') || !sockets::are_visible() {
-        return daemon.must_listen();
-    }
-    let talked = UnixStream::connect(path).and_then(|stream| {
-        stream.set_read_timeout(Some(PATIENCE))?;
-        negotiate(stream)
-    });
-    talked.map_err(|error| Error::silent(path, error))
 }
 
 /// Begins and ends a session of the milter protocol. A packet has a length of 32 bits, a letter, and data.

@@ -1,62 +1,64 @@
 //! OpenSSH's server. Sessions outlive both a reload and a restart.
 
-mod config;
 mod overrides;
 mod proof;
-mod sshd;
 
 use std::net::SocketAddr;
-use std::path::Path;
 
-pub(super) use self::proof::prove;
-pub(super) use self::sshd::{Settings, Sshd};
-use super::error::{Result, fail};
-use super::machine::program::{run, systemctl};
-use super::probe::{Daemon, exchange};
-use super::step::{Kind, Step};
+use agent_core::Discrepancy;
+use agent_machine::error::{Result, fail};
+use agent_machine::program::run;
+use agent_machine::systemctl;
+
+use crate::recipe::{ProofProperties, Recipe};
+use crate::shared::probe::{Daemon, exchange};
+use crate::shared::sshd;
+use crate::step::{Kind, Step};
 
 const DEFAULT_PORT: u16 = 22;
 
-pub(super) fn reload(step: &Step) -> Result {
-    if !step.is_socket_activated() {
-        return step.load(false);
-    }
-    // Ubuntu generates the addresses of the socket from sshd's files.
-    let sockets: Vec<String> = step.units.iter().map(|unit| format!("{unit}.socket")).collect();
-    let addresses = || run(&["systemctl", "show", "--property=Listen", "--", &sockets[0]]).map(|shown| shown.stdout);
-    let before = addresses()?;
-    run(&["systemctl", "daemon-reload"])?;
-    if addresses()? != before {
-        systemctl(&["stop"], &step.units)?;
-        systemctl(&["restart"], &sockets)?;
-    }
-    // After SIGHUP, sshd would try to bind the port that systemd holds, and end.
-    step.load(true)
-}
+pub(crate) struct OpenSsh;
 
-pub(super) fn probe(step: &Step) -> Result {
-    let daemon = Daemon::of("sshd", sshd::listeners())?;
-    daemon.must_listen()?;
-    daemon.when_due(step, || {
-        let configured = configured_addresses();
-        if step.kind == Kind::Verify {
-            // sshd goes on without a port that is taken. The unit or its socket may replace the default port.
-            let mut chosen = configured.iter().map(SocketAddr::port).filter(|port| *port != DEFAULT_PORT);
-            chosen.try_for_each(|port| daemon.must_listen_on(port))?;
+impl Recipe for OpenSsh {
+    fn reload(&self, step: &Step) -> Result {
+        if !step.is_socket_activated() {
+            return step.load(false);
         }
-        must_listen_only_on(&daemon, &configured)?;
-        daemon.address(|_| true).map_or(Ok(()), |address| exchange(address, b"SSH-2.0-eccluster\r\n"))
-    })
-}
+        // Ubuntu generates the addresses of the socket from sshd's files.
+        let sockets: Vec<String> = step.units.iter().map(|unit| format!("{unit}.socket")).collect();
+        let addresses = || systemctl::run(&["show", "--property=Listen", "--", &sockets[0]]).map(|shown| shown.stdout);
+        let before = addresses()?;
+        systemctl::daemon_reload()?;
+        if addresses()? != before {
+            systemctl::act(&["stop"], &step.units)?;
+            systemctl::act(&["restart"], &sockets)?;
+        }
+        // After SIGHUP, sshd would try to bind the port that systemd holds, and end.
+        step.load(true)
+    }
 
-/// Whether sshd's main file includes this one.
-pub(super) fn reads(file: &Path) -> bool {
-    config::Config::read(Path::new(config::MAIN), &[]).reads(file)
-}
+    fn probe(&self, step: &Step) -> Result {
+        let daemon = Daemon::of("sshd", sshd::listeners())?;
+        daemon.must_listen()?;
+        daemon.when_due(step, || {
+            let configured = configured_addresses();
+            if step.kind == Kind::Verify {
+                // sshd goes on without a port that is taken. The unit or its socket may replace the default port.
+                let mut chosen = configured.iter().map(SocketAddr::port).filter(|port| *port != DEFAULT_PORT);
+                chosen.try_for_each(|port| daemon.must_listen_on(port))?;
+            }
+            must_listen_only_on(&daemon, &configured)?;
+            daemon.address(|_| true).map_or(Ok(()), |address| exchange(address, b"SSH-2.0-eccluster\r\n"))
+        })
+    }
 
-/// For remedies. A reload would end a listener that has its socket from systemd.
-pub(super) fn restart_command() -> &'static str {
-    if Path::new("/etc/debian_version").exists() { "`systemctl restart ssh`" } else { "`systemctl restart sshd`" }
+    fn prove(&self, step: &Step) -> Result<Vec<Discrepancy>> {
+        proof::prove(step)
+    }
+
+    fn proof_properties(&self) -> ProofProperties {
+        ProofProperties { reads_edited_lines: true, ..ProofProperties::default() }
+    }
 }
 
 /// sshd ignores `Port` and `ListenAddress` if it gets a socket from systemd.
@@ -65,7 +67,7 @@ fn must_listen_only_on(daemon: &Daemon, configured: &[SocketAddr]) -> Result {
     let Some(stray) = stray_listener(&listeners, configured) else {
         return Ok(());
     };
-    match ["ssh.socket", "sshd.socket"].into_iter().find(|socket| run(&["systemctl", "is-active", socket]).is_ok()) {
+    match ["ssh.socket", "sshd.socket"].into_iter().find(|socket| systemctl::is_active(socket)) {
         Some(socket) => fail(format!(
             "sshd listens on {stray} against its files, because {socket} decides that; change ListenStream there first"
         )),

@@ -8,9 +8,8 @@ use std::path::PathBuf;
 
 use agent_core::{Cause, Discrepancy};
 
-use super::config::Line;
-use super::restart_command;
-use super::sshd::Sshd;
+use crate::shared::sshd::config::Line;
+use crate::shared::sshd::{Sshd, restart_command};
 
 /// Their lines add up, so a further line lifts a restriction.
 const RESTRICTING_LISTS: [&str; 4] = ["allowusers", "allowgroups", "listenaddress", "port"];

@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use agent_core::{Cause, Discrepancy};
+use agent_machine::error::Result;
+use agent_machine::files;
 
-use super::config::{Line, MAIN};
-use super::sshd::Sshd;
-use super::{overrides, restart_command};
-use crate::recipe_steps::error::Result;
-use crate::recipe_steps::logins;
-use crate::recipe_steps::machine::files;
-use crate::recipe_steps::step::Step;
+use super::overrides;
+use crate::logins;
+use crate::shared::sshd::config::{Line, MAIN};
+use crate::shared::sshd::{Sshd, restart_command};
+use crate::step::Step;
 
 const DROP_INS: &str = "/etc/ssh/sshd_config.d";
 /// A drop-in with such an ending is not meant to be read.
@@ -21,7 +21,7 @@ const STOCK_KEYS: [&str; 4] = ["ssh_host_dsa_key", "ssh_host_ecdsa_key", "ssh_ho
 /// They name a file that sshd opens only when a client connects.
 const OPENED_LATER: [&str; 3] = ["banner", "revokedkeys", "trustedusercakeys"];
 
-pub(crate) fn prove(step: &Step) -> Result<Vec<Discrepancy>> {
+pub(super) fn prove(step: &Step) -> Result<Vec<Discrepancy>> {
     let mut sshd = Sshd::ask()?;
     let edited = std::env::var("EC_EDITED").unwrap_or_default();
     sshd.config.mark_edited(&serde_json::from_str(&edited).unwrap_or_default());

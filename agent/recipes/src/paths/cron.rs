@@ -5,13 +5,13 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
+use agent_machine::files;
+use agent_machine::program::{attempt, run_with_input};
 use config_documents::recipes::system;
 use nix::unistd::User;
 
 use super::flaw::{Flaw, is_remark, says_nothing};
 use super::scripts;
-use crate::recipe_steps::machine::files;
-use crate::recipe_steps::machine::program::{attempt, run_with_input};
 
 /// Commands of the shell with which jobs begin, and that are no programs.
 const SHELL_WORDS: [&str; 7] = ["cd", "command", "exec", "export", "for", "if", "source"];

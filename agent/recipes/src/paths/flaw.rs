@@ -4,9 +4,8 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 
 use agent_core::work::commands::ERROR_MARK;
+use agent_machine::files;
 use ec_wire::report::WARNING_MARK;
-
-use crate::recipe_steps::machine::files;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Severity {

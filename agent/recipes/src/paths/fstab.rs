@@ -2,8 +2,9 @@
 
 use std::path::Path;
 
+use agent_machine::program::attempt;
+
 use super::flaw::Flaw;
-use crate::recipe_steps::machine::program::attempt;
 
 /// Warnings that repeat another one, or that follow from any change of the file.
 const NOISE: [&str; 2] = ["cannot detect on-disk filesystem type", "your fstab has been modified"];

@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::Path;
 
+use agent_machine::files;
+
 use super::flaw::Flaw;
-use crate::recipe_steps::machine::files;
 
 pub(super) fn check(file: &Path) -> Vec<Flaw> {
     let mut flaws = Vec::new();

@@ -2,10 +2,10 @@
 
 use std::path::Path;
 
+use agent_machine::packaged;
 use nix::errno::Errno;
 
 use super::flaw::Flaw;
-use crate::recipe_steps::machine::packaged;
 
 pub(super) fn check(link: &Path) -> Option<Flaw> {
     let target = link.read_link().ok()?;

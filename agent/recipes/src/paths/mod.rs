@@ -15,14 +15,19 @@ mod sudo;
 use std::path::Path;
 
 use agent_core::MachinePath;
+use agent_machine::error::{Result, fail};
+use agent_machine::files;
+use agent_machine::program::print;
+use config_documents::reload::RECIPE_STEP;
 
 use self::flaw::{Flaw, Severity};
-use super::error::{Result, fail};
-use super::machine::files;
-use super::machine::program::print;
+use crate::recipe::Recipe;
+use crate::shared::is_altered;
+use crate::shared::sshd::config::MAIN as SSHD_CONFIG;
+use crate::step::Step;
 
 /// Takes the place of a recipe's name in the command.
-pub(super) const NAME: &str = "paths";
+pub(crate) const NAME: &str = "paths";
 /// One line of a report has to name all bad files.
 const MOST_FLAWS_PER_FILE: usize = 3;
 
@@ -41,40 +46,50 @@ const CHECKS: [(&str, Check); 15] = [
     ("/etc/cron.yearly", cron::check_script),
     ("/etc/fstab", fstab::check),
     ("/etc/hosts", hosts::check),
-    (sshd::MAIN, sshd::check),
+    (SSHD_CONFIG, sshd::check),
     ("/etc/ssh/sshd_config.d", sshd::check),
     ("/usr/local/bin", scripts::check),
     ("/usr/local/sbin", scripts::check),
 ];
 
-pub(crate) fn has_check(path: &str) -> bool {
+pub fn has_check(path: &str) -> bool {
     check_of(Path::new(path)).is_some()
 }
 
 /// Returns the command line that checks these paths.
-pub(crate) fn command(paths: &[MachinePath]) -> Vec<String> {
-    let words = ["eccfg", super::NAME, NAME, "check"].into_iter().chain(paths.iter().map(MachinePath::as_str));
+pub fn command(paths: &[MachinePath]) -> Vec<String> {
+    let words = ["eccfg", RECIPE_STEP, NAME, "check"].into_iter().chain(paths.iter().map(MachinePath::as_str));
     words.map(str::to_owned).collect()
 }
 
-/// Prints a line for each warning, and fails with a line for each error.
-pub(super) fn check(paths: &[String]) -> Result {
-    let mut suspects: Vec<Suspect<'_>> = paths.iter().filter_map(|path| Suspect::at(Path::new(path))).collect();
-    let new_links: Vec<&str> = paths.iter().map(String::as_str).filter(|path| is_new_link(Path::new(path))).collect();
-    let mut flaws: Vec<Flaw> = new_links.iter().filter_map(|link| links::check(Path::new(link))).collect();
-    let needs_former = !suspects.is_empty() || !new_links.is_empty();
-    // From here on, this process and its tools see the agent's files.
-    if needs_former && std::os::unix::fs::chroot(files::before_update(Path::new("/"))).is_ok() {
-        suspects.iter_mut().for_each(Suspect::check_former);
-        flaws.extend(links::replaced_files(&new_links));
+pub(crate) struct Paths;
+
+impl Recipe for Paths {
+    /// Prints a line for each warning, and fails with a line for each error.
+    fn check(&self, step: &Step) -> Result {
+        let paths = &step.units;
+        let mut suspects: Vec<Suspect<'_>> = paths.iter().filter_map(|path| Suspect::at(Path::new(path))).collect();
+        let new_links: Vec<&str> =
+            paths.iter().map(String::as_str).filter(|path| is_new_link(Path::new(path))).collect();
+        let mut flaws: Vec<Flaw> = new_links.iter().filter_map(|link| links::check(Path::new(link))).collect();
+        let needs_former = !suspects.is_empty() || !new_links.is_empty();
+        // From here on, this process and its tools see the agent's files.
+        if needs_former && std::os::unix::fs::chroot(files::before_update(Path::new("/"))).is_ok() {
+            suspects.iter_mut().for_each(Suspect::check_former);
+            flaws.extend(links::replaced_files(&new_links));
+        }
+
+        flaws.extend(suspects.iter().flat_map(Suspect::caused_flaws));
+        flaws.sort();
+        flaws.dedup();
+        let (errors, warnings): (Vec<Flaw>, Vec<Flaw>) = flaws.into_iter().partition(Flaw::is_error);
+        print(&lines(&warnings));
+        if errors.is_empty() { Ok(()) } else { fail(lines(&errors)) }
     }
 
-    flaws.extend(suspects.iter().flat_map(Suspect::caused_flaws));
-    flaws.sort();
-    flaws.dedup();
-    let (errors, warnings): (Vec<Flaw>, Vec<Flaw>) = flaws.into_iter().partition(Flaw::is_error);
-    print(&lines(&warnings));
-    if errors.is_empty() { Ok(()) } else { fail(lines(&errors)) }
+    fn has_proof(&self) -> bool {
+        false
+    }
 }
 
 fn check_of(path: &Path) -> Option<Check> {
@@ -99,7 +114,7 @@ impl<'p> Suspect<'p> {
         let check = check_of(path)?;
         let mut flaws = check(path);
         // Another changed file answers for itself.
-        flaws.retain(|flaw| flaw.file == path || is_unchanged(&flaw.file));
+        flaws.retain(|flaw| flaw.file == path || !is_altered(&flaw.file));
         (!flaws.is_empty()).then_some(Self { path, check, flaws, former: None })
     }
 
@@ -132,8 +147,4 @@ impl<'p> Suspect<'p> {
 
 fn is_new_link(path: &Path) -> bool {
     path.is_symlink() && path.read_link().ok() != files::before_update(path).read_link().ok()
-}
-
-fn is_unchanged(file: &Path) -> bool {
-    files::text(file) == files::text(files::before_update(file))
 }

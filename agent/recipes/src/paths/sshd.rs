@@ -2,11 +2,12 @@
 
 use std::path::Path;
 
-use super::flaw::{Flaw, says_nothing};
-use crate::recipe_steps::machine::program::attempt;
-use crate::recipe_steps::openssh;
+use agent_machine::program::attempt;
 
-pub(super) const MAIN: &str = "/etc/ssh/sshd_config";
+use super::flaw::{Flaw, says_nothing};
+use crate::shared::sshd;
+use crate::shared::sshd::config::MAIN;
+
 /// sshd says this last of all while it does not run, because systemd then removes the directory.
 const NOT_RUNNING: &str = "Missing privilege separation directory";
 
@@ -15,7 +16,7 @@ pub(super) fn check(file: &Path) -> Vec<Flaw> {
     if file == Path::new(MAIN) || says_nothing(file) {
         return flaws;
     }
-    if openssh::reads(file) {
+    if sshd::reads(file) {
         // sshd ends at the first file with an error. Only the lines of a part can be judged without the rest.
         flaws.extend(test(file).into_iter().flatten().filter(|flaw| flaw.line.is_some()));
     } else {

@@ -3,9 +3,10 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
+use agent_machine::files;
+use agent_machine::program::{Output, attempt};
+
 use super::flaw::{Flaw, says_nothing};
-use crate::recipe_steps::machine::files;
-use crate::recipe_steps::machine::program::{Output, attempt};
 
 pub(super) const MAIN: &str = "/etc/sudoers";
 pub(super) const DIRECTORY: &str = "/etc/sudoers.d";

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::recipe_steps::error::Result;
-use crate::recipe_steps::machine::program::run;
+use agent_machine::error::Result;
+use agent_machine::program::run;
 
 /// The keys of `master.cf` are `SERVICE/TYPE/command`, and `SERVICE/TYPE/NAME` for an option `-o`.
 pub(super) struct Config(BTreeMap<String, String>);

@@ -4,11 +4,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, ToSocketAddrs as _};
-use std::path::Path;
+
+use agent_machine::files;
+use agent_machine::sockets::{self, Listener};
 
 use super::config::{Config, words};
-use crate::recipe_steps::machine::files;
-use crate::recipe_steps::machine::sockets::{self, Listener};
 
 /// True if each port that stays has the addresses that it should have.
 pub(super) fn can_reload(config: &Config, listeners: &[Listener]) -> bool {
@@ -38,7 +38,7 @@ pub(super) fn port_of(service: &str) -> Option<u16> {
 pub(super) fn hosts_of(config: &Config, service: &str) -> BTreeSet<IpAddr> {
     let own = service.rsplit_once(':').map(|(host, _)| host).filter(|host| !host.is_empty());
     let has = |protocol: &str| words(config.get("inet_protocols")).any(|word| word == protocol || word == "all");
-    let has_ipv6 = has("ipv6") && Path::new("/proc/net/tcp6").exists();
+    let has_ipv6 = has("ipv6") && sockets::has_ipv6();
     let hosts = words(own.unwrap_or(config.get("inet_interfaces"))).flat_map(resolve);
     hosts.filter(|host| if host.is_ipv4() { has("ipv4") } else { has_ipv6 }).collect()
 }

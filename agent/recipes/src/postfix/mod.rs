@@ -9,15 +9,16 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use super::error::{Error, Result, fail, fail_on};
-use super::machine::program::{print, run, run_on_terminal};
-use super::machine::{files, processes};
-use super::probe::{DIALOGUE, Daemon};
-use super::smtp;
-use super::step::{Kind, Step};
+use agent_core::RecipeProperties;
+use agent_machine::error::{Error, Result, fail, fail_on};
+use agent_machine::program::{print, run, run_on_terminal};
+use agent_machine::{files, processes};
+
+use crate::recipe::Recipe;
+use crate::shared::probe::{DIALOGUE, Daemon};
+use crate::shared::smtp;
+use crate::step::{Kind, Step};
 use config::Config;
-pub(super) use spool::check_spool;
-pub(crate) use spool::spool_shortage;
 
 const CONFIG_FILES: [&str; 2] = ["main.cf", "master.cf"];
 /// A note that the last `verify` got no answer. After one of its daemons has died at its start, Postfix does not start
@@ -26,42 +27,71 @@ const THROTTLED: &str = "throttled";
 /// On Debian, it fills the chroot. The unit runs it only at the start.
 const CHROOT_SCRIPT: &str = "/usr/lib/postfix/configure-instance.sh";
 
-pub(super) fn check(step: &Step) -> Result {
-    let config = Config::read()?;
-    let warnings = run_on_terminal(&["postfix", "check"])?;
-    let is_reconfigured = step.listed().any(|file| CONFIG_FILES.contains(&files::name(file)));
-    if is_reconfigured {
-        check_readable(&Path::new(config.get("config_directory")).join("main.cf"))?;
-        check_restrictions(&config)?;
-    }
-    tables::named_in(&config)
-        .iter()
-        .filter(|table| is_reconfigured || table.is_changed(step))
-        .try_for_each(|table| table.check(step))?;
-    // Each of the programs that it calls repeats them.
-    warnings.lines().collect::<BTreeSet<&str>>().into_iter().for_each(print);
-    Ok(())
-}
+pub(crate) struct Postfix;
 
-pub(super) fn reload(step: &Step) -> Result {
-    let config = Config::read()?;
-    tables::named_in(&config).iter().try_for_each(|table| table.update(step))?;
-    if step.kind != Kind::Build {
-        let can_reload = master(&config).is_ok_and(|master| listeners::can_reload(&config, master.listeners()));
-        if can_reload {
-            update_chroot(&config, step)?;
+impl Recipe for Postfix {
+    fn properties(&self) -> RecipeProperties {
+        RecipeProperties { has_spool: true, ..RecipeProperties::default() }
+    }
+
+    fn check(&self, step: &Step) -> Result {
+        let config = Config::read()?;
+        let warnings = run_on_terminal(&["postfix", "check"])?;
+        let is_reconfigured = step.listed().any(|file| CONFIG_FILES.contains(&files::name(file)));
+        if is_reconfigured {
+            check_readable(&Path::new(config.get("config_directory")).join("main.cf"))?;
+            check_restrictions(&config)?;
         }
-        step.load(!can_reload || step.note(THROTTLED).read::<bool>() == Some(true))?;
-        step.note(THROTTLED).remove();
+        tables::named_in(&config)
+            .iter()
+            .filter(|table| is_reconfigured || table.is_changed(step))
+            .try_for_each(|table| table.check(step))?;
+        // Each of the programs that it calls repeats them.
+        warnings.lines().collect::<BTreeSet<&str>>().into_iter().for_each(print);
+        Ok(())
     }
-    tables::remove_orphans(step)
-}
 
-pub(super) fn probe(step: &Step) -> Result {
-    let config = Config::read()?;
-    notice_edits(&config, step);
-    let result = master(&config).and_then(|master| master.when_due(step, || talk(&config, &master, step)));
-    step.explained("postfix*", result)
+    fn reload(&self, step: &Step) -> Result {
+        let config = Config::read()?;
+        tables::named_in(&config).iter().try_for_each(|table| table.update(step))?;
+        if step.kind != Kind::Build {
+            let can_reload = master(&config).is_ok_and(|master| listeners::can_reload(&config, master.listeners()));
+            if can_reload {
+                update_chroot(&config, step)?;
+            }
+            step.load(!can_reload || step.note(THROTTLED).read::<bool>() == Some(true))?;
+            step.note(THROTTLED).remove();
+        }
+        tables::remove_orphans(step)
+    }
+
+    fn restart(&self, step: &Step) -> Result {
+        self.reload(step)
+    }
+
+    fn build(&self, step: &Step) -> Result {
+        self.reload(step)
+    }
+
+    fn probe(&self, step: &Step) -> Result {
+        let config = Config::read()?;
+        notice_edits(&config, step);
+        let result = master(&config).and_then(|master| master.when_due(step, || talk(&config, &master, step)));
+        step.explained("postfix*", result)
+    }
+
+    fn has_proof(&self) -> bool {
+        false
+    }
+
+    /// `spool` is for a soft check of DuraVIP. It fails while Postfix refuses mail for lack of space.
+    fn own_step(&self, step: &Step) -> Result {
+        if step.name == "spool" { fail_on(self.spool_shortage()?) } else { Err(Error::Usage) }
+    }
+
+    fn spool_shortage(&self) -> Result<Option<String>> {
+        spool::spool_shortage()
+    }
 }
 
 /// Each new daemon of Postfix reads the files, so an edit or a deleted table counts without a reload.

@@ -5,19 +5,14 @@
 
 use std::path::Path;
 
+use agent_machine::error::{Error, Result};
 use ec_wire::units::HumanSize;
 use rustix::fs::{StatVfs, statvfs};
 
 use super::config::Config;
-use crate::recipe_steps::error::{Error, Result, fail_on};
 
-/// The step `spool`, for a soft check of DuraVIP.
-pub(in crate::recipe_steps) fn check_spool() -> Result {
-    fail_on(spool_shortage()?)
-}
-
-/// Describes what the spool lacks, if Postfix refuses mail for it. Blocks.
-pub(crate) fn spool_shortage() -> Result<Option<String>> {
+/// Describes what the spool lacks, if Postfix refuses mail for it.
+pub(super) fn spool_shortage() -> Result<Option<String>> {
     let config = Config::read()?;
     let spool = Path::new(config.get("queue_directory"));
     let disk = statvfs(spool).map_err(|error| Error::file("measure the free space of", spool, error.into()))?;

@@ -8,11 +8,12 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _, chown, symlink};
 use std::path::{Path, PathBuf};
 
+use agent_machine::error::{Error, Result, fail, fail_on};
+use agent_machine::files;
+use agent_machine::program::{attempt, print};
+
 use super::config::{Config, words};
-use crate::recipe_steps::error::{Error, Result, fail, fail_on};
-use crate::recipe_steps::machine::files;
-use crate::recipe_steps::machine::program::{attempt, print};
-use crate::recipe_steps::step::Step;
+use crate::step::Step;
 
 /// The types that are built, with the endings of their files.
 const INDEXED: [(&str, &str); 4] = [("hash", "db"), ("btree", "db"), ("lmdb", "lmdb"), ("cdb", "cdb")];

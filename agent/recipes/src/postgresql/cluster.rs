@@ -4,15 +4,15 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use agent_machine::error::{Error, Result, fail};
+use agent_machine::processes::{self, Process};
+use agent_machine::program::{Output, run, run_with_input};
+use agent_machine::{files, systemctl};
 use serde::de::DeserializeOwned;
 
 use super::roles;
-use crate::recipe_steps::error::{Error, Result, fail};
-use crate::recipe_steps::machine::files;
-use crate::recipe_steps::machine::note::Note;
-use crate::recipe_steps::machine::processes::{self, Process};
-use crate::recipe_steps::machine::program::{Output, run, run_with_input, systemctl};
-use crate::recipe_steps::step::Step;
+use crate::note::Note;
+use crate::step::Step;
 
 const DEBIAN_SETTINGS: &str = "/etc/postgresql";
 const FEDORA_DATA: &str = "/var/lib/pgsql/data";
@@ -159,7 +159,7 @@ impl Cluster {
 
     pub(super) fn reload(&self, step: &Step) -> Result {
         if self.is_unit_active() {
-            return systemctl(&["reload"], &self.units(step));
+            return systemctl::act(&["reload"], &self.units(step));
         }
         // The server was started without systemd.
         as_postgres(&[&self.program("pg_ctl"), "reload", "-D", &self.data_directory()?.to_string_lossy()]).map(drop)
@@ -168,8 +168,8 @@ impl Cluster {
     pub(super) fn restart(&self, step: &Step) -> Result {
         let units = self.units(step);
         // systemd refuses a start after five others within ten seconds.
-        let _ = systemctl(&["reset-failed"], &units);
-        systemctl(&["restart"], &units)
+        let _ = systemctl::act(&["reset-failed"], &units);
+        systemctl::act(&["restart"], &units)
     }
 
     /// The note with the process that has refused our login since we started it. A rollback cannot ask that server
@@ -184,8 +184,7 @@ impl Cluster {
     }
 
     fn property(&self, name: &str) -> String {
-        let shown = run(&["systemctl", "show", "--value", "--property", name, &self.unit]);
-        shown.map(|output| output.stdout.trim().to_owned()).unwrap_or_default()
+        systemctl::property(&self.unit, name).unwrap_or_default()
     }
 
     fn postgres(&self, options: &[&str]) -> Result<String> {

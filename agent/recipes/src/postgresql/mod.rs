@@ -15,14 +15,15 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use agent_core::Discrepancy;
+use agent_machine::error::{Error, Result, fail, fail_on};
+use agent_machine::files;
+use agent_machine::program::print;
 use ec_wire::actions::Verb;
 
-use super::error::{Result, fail, fail_on};
-use super::machine::files;
-use super::machine::program::print;
-use super::step::{Kind, Step};
+use crate::recipe::Recipe;
+use crate::step::{Kind, Step};
 use cluster::{Cluster, Server};
-pub(crate) use roles::has_other_password;
+pub use roles::has_other_password;
 use rules::Rules;
 use settings::{Pending, Settings};
 
@@ -30,21 +31,109 @@ use settings::{Pending, Settings};
 /// effect, and the reload has to know that its settings are committed.
 const INSTALLED: &str = "installed";
 
-pub(super) fn check(step: &Step) -> Result {
-    for path in step.listed().filter(|path| path.exists()) {
-        if cluster::directory_of(path).is_some_and(|directory| !directory.join("postgresql.conf").exists()) {
-            return fail(format!("{} belongs to no cluster; `pg_lsclusters` lists them", path.display()));
-        }
-    }
-    for cluster in Cluster::all() {
-        if cluster.is_automatic && step.changed.as_ref().is_none_or(|changed| cluster.may_own_any(changed)) {
-            cluster.data_directory()?;
-            if let Some(verb) = coming_verb(&cluster, step) {
-                print(&verb.marked());
+pub(crate) struct PostgreSql;
+
+impl Recipe for PostgreSql {
+    fn check(&self, step: &Step) -> Result {
+        for path in step.listed().filter(|path| path.exists()) {
+            if cluster::directory_of(path).is_some_and(|directory| !directory.join("postgresql.conf").exists()) {
+                return fail(format!("{} belongs to no cluster; `pg_lsclusters` lists them", path.display()));
             }
         }
+        for cluster in Cluster::all() {
+            if cluster.is_automatic && step.changed.as_ref().is_none_or(|changed| cluster.may_own_any(changed)) {
+                cluster.data_directory()?;
+                if let Some(verb) = coming_verb(&cluster, step) {
+                    print(&verb.marked());
+                }
+            }
+        }
+        Ok(())
     }
-    Ok(())
+
+    fn reload(&self, step: &Step) -> Result {
+        // A way back that changes no file, as after an adoption, has nothing to load.
+        if step.undoes.is_some() && step.changed.as_ref().is_some_and(BTreeSet::is_empty) {
+            return Ok(());
+        }
+        let mut result = Ok(());
+        // A rollback has to reach the clusters after one that fails.
+        for cluster in Cluster::all().iter().filter(|cluster| is_changed(cluster, step)) {
+            result = result.and(load(cluster, step));
+        }
+        if result.is_ok() || step.undoes.is_some() {
+            result = result.and(roles::apply(step, &committed(step)));
+        }
+        result
+    }
+
+    fn restart(&self, step: &Step) -> Result {
+        step.load(true)?;
+        roles::apply(step, &committed(step))
+    }
+
+    fn probe(&self, step: &Step) -> Result {
+        let mut clusters = Cluster::all();
+        clusters.retain(|cluster| cluster.is_automatic);
+        if clusters.is_empty() {
+            return fail("PostgreSQL has no cluster that starts with its unit");
+        }
+        for cluster in &clusters {
+            if step.kind == Kind::Health {
+                cluster.ready_server()?;
+            } else if is_changed(cluster, step) && !cluster.was_stopped() {
+                verify(&cluster.ready_server()?, step)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn prove(&self, step: &Step) -> Result<Vec<Discrepancy>> {
+        step.note(INSTALLED).write(&step.installed);
+        let mut found = roles::prove(step)?;
+        // Any other cluster is stopped, or belongs to a manager such as Patroni.
+        for cluster in Cluster::all().into_iter().filter(|cluster| cluster.is_automatic || cluster.is_unit_active()) {
+            if !uses_any(&cluster, &committed(step)) || !is_changed(&cluster, step) {
+                continue;
+            }
+            let Some(server) = cluster.server()? else { continue };
+            let settings = Settings::of(&server)?;
+            found.extend(settings.prove(&cluster, &step.installed));
+            found.extend(settings.prove_addresses(&server, &step.installed));
+            found.extend(Rules::hba(&server, &settings)?.prove(&cluster, &step.installed));
+            if let Some(maps) = Rules::ident(&server, &settings)? {
+                found.extend(maps.prove(&cluster, &step.installed));
+            }
+            found.extend(tls::prove(&server, &settings, &committed(step)));
+        }
+        Ok(found)
+    }
+
+    /// `roles` restores the roles and databases of the service that is named instead of a unit.
+    fn own_step(&self, step: &Step) -> Result {
+        if step.name != "roles" {
+            return Err(Error::Usage);
+        }
+        let service = step.units.first().unwrap_or(&step.recipe).clone();
+        let step = &Step { service, ..step.clone() };
+        let files = committed(step);
+        if !files.iter().any(|path| roles::is_declaration(path)) {
+            return fail(format!("no roles or databases of the service {} are known; run this as root", step.service));
+        }
+        roles::apply(step, &files)
+    }
+
+    /// Returns those of these files that have a setting for which a running cluster needs a restart.
+    fn unloaded(&self, _: &[String], paths: &BTreeSet<String>) -> Option<BTreeSet<String>> {
+        let paths: BTreeSet<PathBuf> = paths.iter().map(PathBuf::from).collect();
+        let mut found = BTreeSet::new();
+        for cluster in Cluster::all().iter().filter(|cluster| cluster.is_automatic) {
+            let Ok(Some(server)) = cluster.server() else { continue };
+            let Ok(settings) = Settings::of(&server) else { continue };
+            found.extend(settings.pending().iter().flat_map(|pending| pending.causes_among(&paths)));
+        }
+        Some(found.iter().map(|path| path.display().to_string()).collect())
+    }
 }
 
 /// Says for a trial run whether the staged files would restart a cluster. `None` if its server cannot be asked.
@@ -52,84 +141,6 @@ fn coming_verb(cluster: &Cluster, step: &Step) -> Option<Verb> {
     let settings = Settings::of(&cluster.server().ok()??).ok()?;
     let mut changed = step.listed().filter(|path| path.starts_with(&cluster.directory));
     Some(if changed.any(|path| settings.needs_restart_for(path)) { Verb::Restart } else { Verb::Reload })
-}
-
-pub(super) fn reload(step: &Step) -> Result {
-    // A way back that changes no file, as after an adoption, has nothing to load.
-    if step.undoes.is_some() && step.changed.as_ref().is_some_and(BTreeSet::is_empty) {
-        return Ok(());
-    }
-    let mut result = Ok(());
-    // A rollback has to reach the clusters after one that fails.
-    for cluster in Cluster::all().iter().filter(|cluster| is_changed(cluster, step)) {
-        result = result.and(load(cluster, step));
-    }
-    if result.is_ok() || step.undoes.is_some() {
-        result = result.and(roles::apply(step, &committed(step)));
-    }
-    result
-}
-
-pub(super) fn start(step: &Step) -> Result {
-    step.load(true)?;
-    roles::apply(step, &committed(step))
-}
-
-pub(super) fn restore_roles(step: &Step) -> Result {
-    let files = committed(step);
-    if !files.iter().any(|path| roles::is_declaration(path)) {
-        return fail(format!("no roles or databases of the service {} are known; run this as root", step.service));
-    }
-    roles::apply(step, &files)
-}
-
-pub(super) fn probe(step: &Step) -> Result {
-    let mut clusters = Cluster::all();
-    clusters.retain(|cluster| cluster.is_automatic);
-    if clusters.is_empty() {
-        return fail("PostgreSQL has no cluster that starts with its unit");
-    }
-    for cluster in &clusters {
-        if step.kind == Kind::Health {
-            cluster.ready_server()?;
-        } else if is_changed(cluster, step) && !cluster.was_stopped() {
-            verify(&cluster.ready_server()?, step)?;
-        }
-    }
-    Ok(())
-}
-
-pub(super) fn prove(step: &Step) -> Result<Vec<Discrepancy>> {
-    step.note(INSTALLED).write(&step.installed);
-    let mut found = roles::prove(step)?;
-    // Any other cluster is stopped, or belongs to a manager such as Patroni.
-    for cluster in Cluster::all().into_iter().filter(|cluster| cluster.is_automatic || cluster.is_unit_active()) {
-        if !uses_any(&cluster, &committed(step)) || !is_changed(&cluster, step) {
-            continue;
-        }
-        let Some(server) = cluster.server()? else { continue };
-        let settings = Settings::of(&server)?;
-        found.extend(settings.prove(&cluster, &step.installed));
-        found.extend(settings.prove_addresses(&server, &step.installed));
-        found.extend(Rules::hba(&server, &settings)?.prove(&cluster, &step.installed));
-        if let Some(maps) = Rules::ident(&server, &settings)? {
-            found.extend(maps.prove(&cluster, &step.installed));
-        }
-        found.extend(tls::prove(&server, &settings, &committed(step)));
-    }
-    Ok(found)
-}
-
-/// Returns those of these files that have a setting for which a running cluster needs a restart.
-pub(crate) fn files_awaiting_restart(paths: &BTreeSet<String>) -> BTreeSet<String> {
-    let paths: BTreeSet<PathBuf> = paths.iter().map(PathBuf::from).collect();
-    let mut found = BTreeSet::new();
-    for cluster in Cluster::all().iter().filter(|cluster| cluster.is_automatic) {
-        let Ok(Some(server)) = cluster.server() else { continue };
-        let Ok(settings) = Settings::of(&server) else { continue };
-        found.extend(settings.pending().iter().flat_map(|pending| pending.causes_among(&paths)));
-    }
-    found.iter().map(|path| path.display().to_string()).collect()
 }
 
 fn is_changed(cluster: &Cluster, step: &Step) -> bool {

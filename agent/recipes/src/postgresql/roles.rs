@@ -7,15 +7,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use agent_core::{Cause, Discrepancy};
+use agent_machine::error::{Error, Result, fail};
+use agent_machine::program::print;
 use config_documents::schema::databases::{self, DATABASE_ENDING, PASSWORD_ENDING, ROLE_ENDING};
 use ec_wire::text::shell_word;
 use serde::Deserialize;
 
 use super::cluster::{Cluster, Server};
 use super::scram;
-use crate::recipe_steps::error::{Error, Result, fail};
-use crate::recipe_steps::machine::program::print;
-use crate::recipe_steps::step::Step;
+use crate::step::Step;
 
 /// Decides among several clusters, as it does for `psql`.
 const DEFAULT_PORT: &str = "5432";
@@ -68,7 +68,7 @@ pub(super) fn is_declaration(path: &Path) -> bool {
 }
 
 /// Whether a role may exist with another password. That includes a cluster that should run, and cannot be asked.
-pub(crate) fn has_other_password(role: &str, password: &[u8]) -> bool {
+pub fn has_other_password(role: &str, password: &[u8]) -> bool {
     let Ok(cluster) = main_cluster() else { return false };
     cluster.await_recovery();
     match cluster.ready_server().and_then(|server| Catalog::of(&server)) {

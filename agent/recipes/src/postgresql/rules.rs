@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use agent_core::{Cause, Discrepancy};
+use agent_machine::error::{Result, fail_on};
+use agent_machine::files;
 use serde::Deserialize;
 
 use super::cluster::{Cluster, Server};
 use super::settings::Settings;
-use crate::recipe_steps::error::{Result, fail_on};
-use crate::recipe_steps::includes;
-use crate::recipe_steps::machine::files;
-use crate::recipe_steps::step::Step;
+use crate::shared::includes;
+use crate::step::Step;
 
 const HBA: &str = "pg_hba.conf";
 

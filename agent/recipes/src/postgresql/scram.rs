@@ -3,10 +3,9 @@
 use std::borrow::Cow;
 use std::num::NonZeroU32;
 
+use agent_machine::error::{Error, Result};
 use aws_lc_rs::{digest, hmac, pbkdf2};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-
-use crate::recipe_steps::error::{Error, Result};
 
 const PREFIX: &str = "SCRAM-SHA-256$";
 /// The defaults of PostgreSQL.

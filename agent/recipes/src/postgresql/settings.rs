@@ -7,12 +7,12 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use agent_core::{Cause, Discrepancy};
+use agent_machine::error::Result;
+use agent_machine::{files, sockets};
 use serde::Deserialize;
 
 use super::cluster::{Cluster, Server};
-use crate::recipe_steps::error::Result;
-use crate::recipe_steps::includes;
-use crate::recipe_steps::machine::{files, sockets};
+use crate::shared::includes;
 
 const LINES: &str = "select lower(name) as name, setting as value, sourcefile as file, sourceline as number, error \
                      from pg_file_settings where name is not null order by seqno";

@@ -10,13 +10,13 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
 use std::path::{Path, PathBuf};
 
 use agent_core::{Cause, Discrepancy};
+use agent_machine::error::Result;
+use agent_machine::program::attempt;
+use agent_machine::{files, sockets};
 use tempfile::TempDir;
 
 use super::cluster::{Server, as_postgres};
 use super::settings::{Running, Settings};
-use crate::recipe_steps::error::Result;
-use crate::recipe_steps::machine::program::attempt;
-use crate::recipe_steps::machine::{files, sockets};
 
 /// From this release on, `postgres -C shared_memory_size` sets up TLS. It exits before it allocates or listens.
 const FIRST_WITH_DRY_RUN: u32 = 15;

@@ -3,14 +3,16 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use agent_machine::error::{Error, Result, fail_on};
+use agent_machine::files;
+use agent_machine::program::{attempt, print};
+
 use super::definition::{DIRECTORY, Quadlet, defines, drop_in_target, values};
 use super::generator::{Generated, UNREAD_DROP_IN_REMEDY, mentions};
-use crate::recipe_steps::error::{Error, Result, fail_on};
-use crate::recipe_steps::machine::files;
-use crate::recipe_steps::machine::program::{attempt, print};
-use crate::recipe_steps::step::Step;
+use crate::shared::is_altered;
+use crate::step::Step;
 
-pub(in crate::recipe_steps) fn check(step: &Step) -> Result {
+pub(super) fn check(step: &Step) -> Result {
     let generated = Generated::read()?;
     let mut mistakes = generator_errors(&generated, step);
     mistakes.extend(unread_drop_ins(&generated, step));
@@ -55,10 +57,6 @@ fn unread_drop_ins(generated: &Generated, step: &Step) -> Vec<String> {
     let written = step.listed().filter(|path| path.is_file() && is_altered(path));
     let reasons = written.filter_map(|path| generated.unread_drop_in(path));
     reasons.map(|reason| format!("{reason}; {UNREAD_DROP_IN_REMEDY}")).collect()
-}
-
-fn is_altered(path: &Path) -> bool {
-    files::text(path) != files::text(files::before_update(path))
 }
 
 /// The generator copies sections such as `[Service]` without checking them.

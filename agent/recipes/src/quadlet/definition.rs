@@ -2,8 +2,9 @@
 
 use std::path::{Component, Path, PathBuf};
 
-use crate::recipe_steps::machine::files;
-use crate::recipe_steps::systemd::change::{is_drop_in_of, type_of};
+use agent_machine::files;
+
+use crate::systemd::change::{is_drop_in_of, type_of};
 
 pub(super) const DIRECTORY: &str = "/etc/containers/systemd";
 /// Where the generator finds the quadlets of an administrator.

@@ -1,10 +1,11 @@
 //! Pulls the images of the changed quadlets while the former containers still run.
 
+use agent_machine::error::{Error, Result, fail};
+use agent_machine::program::{Output, attempt};
+
 use super::definition::{Quadlet, is_literal};
 use super::generator::{Generated, is_changed};
-use crate::recipe_steps::error::{Error, Result, fail};
-use crate::recipe_steps::machine::program::{Output, attempt};
-use crate::recipe_steps::step::Step;
+use crate::step::Step;
 
 /// The options that `podman run` shares with `podman pull`.
 const PULL_OPTIONS: [&str; 8] =
@@ -27,7 +28,7 @@ const TEMPORARY: [&str; 13] = [
     "gateway time",
 ];
 
-pub(in crate::recipe_steps) fn fetch(step: &Step) -> Result {
+pub(super) fn fetch(step: &Step) -> Result {
     let generated = Generated::read()?;
     for quadlet in generated.of_service(step).into_iter().filter(|quadlet| is_changed(quadlet, step)) {
         let image = quadlet.value("Image");

@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use agent_machine::error::{Result, fail};
+use agent_machine::files;
+use agent_machine::program::attempt;
+
 use super::definition::{Quadlet, belongs_to, defines, drop_in_target, is_literal, is_source};
-use crate::recipe_steps::error::{Result, fail};
-use crate::recipe_steps::machine::files;
-use crate::recipe_steps::machine::program::attempt;
-use crate::recipe_steps::step::Step;
+use crate::step::Step;
 
 const GENERATOR: &str = "lib/systemd/system-generators/podman-system-generator";
 const SOURCES_NOTE: &str = "quadlets";

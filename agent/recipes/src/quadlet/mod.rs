@@ -18,10 +18,50 @@ mod reload;
 mod units;
 mod unloaded;
 
-pub(super) use check::check;
-pub(super) use fetch::fetch;
-pub(crate) use probe::CRASHED;
-pub(super) use probe::probe;
-pub(super) use prove::prove;
-pub(super) use reload::reload;
-pub(crate) use unloaded::{may_take_over_container, unloaded_by_containers};
+use std::collections::BTreeSet;
+
+use agent_core::{Discrepancy, RecipeProperties};
+use agent_machine::error::Result;
+
+pub use self::probe::CRASHED;
+pub use self::unloaded::may_take_over_container;
+use crate::recipe::Recipe;
+use crate::step::Step;
+
+pub(crate) struct Quadlets;
+
+impl Recipe for Quadlets {
+    fn properties(&self) -> RecipeProperties {
+        RecipeProperties { runs_containers: true, ..RecipeProperties::default() }
+    }
+
+    fn check(&self, step: &Step) -> Result {
+        check::check(step)
+    }
+
+    fn fetch(&self, step: &Step) -> Result {
+        fetch::fetch(step)
+    }
+
+    fn reload(&self, step: &Step) -> Result {
+        reload::reload(step)
+    }
+
+    fn probe(&self, step: &Step) -> Result {
+        probe::probe(step)
+    }
+
+    fn prove(&self, step: &Step) -> Result<Vec<Discrepancy>> {
+        prove::prove(step)
+    }
+
+    fn unloaded(&self, planned: &[String], paths: &BTreeSet<String>) -> Option<BTreeSet<String>> {
+        // Podman may not be installed yet. The steps report other errors before they stop a container.
+        Some(unloaded::unloaded_by_containers(planned, paths).unwrap_or_default())
+    }
+}
+
+/// Whether a file makes containers run. Such a quadlet cannot be disabled.
+pub fn starts_containers(path: &str) -> bool {
+    [".container", ".pod", ".kube"].iter().any(|ending| path.ends_with(ending))
+}

@@ -1,9 +1,8 @@
 //! What Podman reports about containers, images, networks and volumes.
 
+use agent_machine::error::{Error, Result};
+use agent_machine::program::{attempt, run};
 use serde_json::Value;
-
-use crate::recipe_steps::error::{Error, Result};
-use crate::recipe_steps::machine::program::{attempt, run};
 
 /// A running container, as `podman inspect` describes it.
 pub(super) struct Container(Value);

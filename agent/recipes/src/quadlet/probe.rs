@@ -2,20 +2,21 @@
 
 use std::time::Duration;
 
+use agent_machine::error::{Result, fail, fail_on};
+use agent_machine::journal;
+
 use super::generator::Generated;
 use super::podman::{Container, Containers};
 use super::reload::has_crashed_since_reload;
 use super::units::{self, Instance, State};
-use crate::recipe_steps::error::{Result, fail, fail_on};
-use crate::recipe_steps::machine::journal;
-use crate::recipe_steps::step::{Kind, Step};
+use crate::step::{Kind, Step};
 
 /// `verify` prints this after the name of a unit. The agent then does not repeat the step.
-pub(crate) const CRASHED: &str = "has failed since the reload";
+pub const CRASHED: &str = "has failed since the reload";
 /// A container that systemd has restarted counts as running after this time. Otherwise a loop of crashes would pass.
 const RECOVERED_AFTER: Duration = Duration::from_secs(10);
 
-pub(in crate::recipe_steps) fn probe(step: &Step) -> Result {
+pub(super) fn probe(step: &Step) -> Result {
     let generated = Generated::read()?;
     let mut instances = Instance::all_of(&generated.of_service(step))?;
     instances.retain(|instance| !instance.is_overridden() && !instance.unit.is_oneshot());

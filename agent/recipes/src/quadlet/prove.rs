@@ -4,22 +4,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use agent_core::{Cause, Discrepancy};
+use agent_machine::error::Result;
+use agent_machine::files;
 use serde_json::Value;
 
 use super::definition::{DIRECTORIES, Quadlet, defines, drop_in_target, is_literal, is_searched, is_source, values};
 use super::generator::{Generated, UNREAD_DROP_IN_REMEDY};
 use super::podman::{Container, Containers, inspect};
 use super::units::{Instance, State, has_changed_since, is_command_of, started};
-use crate::recipe_steps::error::Result;
-use crate::recipe_steps::includes;
-use crate::recipe_steps::machine::files;
-use crate::recipe_steps::step::Step;
+use crate::shared::includes;
+use crate::step::Step;
 
 /// Keys of which only the last value counts. A drop-in adds to most others.
 const SINGLE_KEYS: [&str; 8] =
     ["Image", "Exec", "Entrypoint", "User", "ReadOnly", "NoNewPrivileges", "HealthCmd", "Pod"];
 
-pub(in crate::recipe_steps) fn prove(step: &Step) -> Result<Vec<Discrepancy>> {
+pub(super) fn prove(step: &Step) -> Result<Vec<Discrepancy>> {
     let generated = Generated::read()?;
     generated.note_sources(step);
     let containers = Containers::read()?;

@@ -6,18 +6,18 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use agent_machine::error::{Result, fail_on};
+use agent_machine::processes::uptime;
+use agent_machine::program::print;
+use agent_machine::unit::Unit;
+use agent_machine::{journal, systemctl};
 use serde::{Deserialize, Serialize};
 
 use super::definition::{Quadlet, default_unit, defines, is_source};
 use super::generator::{Generated, changed_files, noted_sources};
 use super::podman::Containers;
 use super::units::{self, Instance, State, has_changed_since, is_command_of};
-use crate::recipe_steps::error::{Result, fail_on};
-use crate::recipe_steps::machine::journal;
-use crate::recipe_steps::machine::processes::uptime;
-use crate::recipe_steps::machine::program::{print, run, systemctl};
-use crate::recipe_steps::step::Step;
-use crate::unit::Unit;
+use crate::step::Step;
 
 /// Keeps systemd from stopping the containers that use a network or a volume.
 const ALONE: &str = "--job-mode=ignore-dependencies";
@@ -41,12 +41,12 @@ struct Interrupted {
     units: BTreeSet<String>,
 }
 
-pub(in crate::recipe_steps) fn reload(step: &Step) -> Result {
+pub(super) fn reload(step: &Step) -> Result {
     let generated = Generated::read()?;
     let mut interrupted = Interrupted::read(step);
     // First, because systemd forgets the `ExecStop` of a removed unit when it reads the files.
     stop_removed(&generated, step, &mut interrupted)?;
-    run(&["systemctl", "daemon-reload"])?;
+    systemctl::daemon_reload()?;
     generated.note_sources(step);
 
     let mut instances = Instance::all_of(&generated.of_service(step))?;
@@ -62,14 +62,14 @@ pub(in crate::recipe_steps) fn reload(step: &Step) -> Result {
             match instance.quadlet.kind() {
                 // Its unit would contact the registry, and `fetch` has the image already.
                 "image" => {}
-                "network" | "volume" | "build" => systemctl(&["restart", ALONE], &[name])?,
+                "network" | "volume" | "build" => systemctl::act(&["restart", ALONE], &[name])?,
                 _ => outdated.push(name),
             }
         }
     }
     outdated.extend(emptied_pods(&generated, &outdated)?);
     interrupted.add(&outdated, step)?;
-    systemctl(&["stop"], &outdated)?;
+    systemctl::act(&["stop"], &outdated)?;
 
     due.extend(interrupted.units.iter().cloned());
     start(&due, step)?;
@@ -118,12 +118,12 @@ fn stop_removed(generated: &Generated, step: &Step, interrupted: &mut Interrupte
         }
     }
     // systemd refuses to stop a unit that has ended and has no file, so only the result counts.
-    let stopped = systemctl(&["stop"], &names);
+    let stopped = systemctl::act(&["stop"], &names);
     if units::show(&names)?.iter().any(|unit| State::of(unit).is_up()) {
         stopped?;
     }
-    let _ = systemctl(&["reset-failed"], &names);
-    systemctl(&["stop", ALONE], &ids(&resources))
+    let _ = systemctl::act(&["reset-failed"], &names);
+    systemctl::act(&["stop", ALONE], &ids(&resources))
 }
 
 /// The units whose source the update has removed, or has given another `ServiceName`.
@@ -198,12 +198,12 @@ fn start(names: &BTreeSet<String>, step: &Step) -> Result {
     let mut loaded = units::show(names)?;
     loaded.retain(|unit| !matches!(unit.get("LoadState"), "not-found" | "masked"));
     // systemd refuses a start after five others within ten seconds.
-    let _ = systemctl(&["reset-failed"], &ids(&loaded));
+    let _ = systemctl::act(&["reset-failed"], &ids(&loaded));
     let (jobs, daemons): (Vec<Unit>, Vec<Unit>) = loaded.into_iter().partition(Unit::is_oneshot);
-    systemctl(&["start", "--no-block"], &ids(&jobs))?;
+    systemctl::act(&["start", "--no-block"], &ids(&jobs))?;
     let names = ids(&daemons);
     step.note(STARTED_NOTE).write(&names);
-    let started = systemctl(&["start"], &names).and_then(|()| watch_for_crashes(&names, step));
+    let started = systemctl::act(&["start"], &names).and_then(|()| watch_for_crashes(&names, step));
     let Err(error) = started else { return Ok(()) };
     let mut failed = units::show(&names)?;
     failed.retain(|unit| State::of(unit) != State::Running || has_crashed(unit, step));

@@ -1,15 +1,17 @@
 //! What systemd reports about the units of quadlets.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use agent_machine::error::Result;
+use agent_machine::systemctl;
+use agent_machine::unit::Unit;
+
 use super::definition::Quadlet;
-use crate::recipe_steps::error::Result;
-use crate::recipe_steps::machine::program::run;
-use crate::recipe_steps::systemd::change::template_of;
-use crate::unit::Unit;
+use crate::systemd::change::template_of;
+use crate::systemd::distinct_units;
 
 const PROPERTIES: &str = "--property=Id,Type,RemainAfterExit,LoadState,ActiveState,SubState,Job,FragmentPath,SourcePath,\
     ExecStart,WantedBy,RequiredBy,UpheldBy,BoundBy,ConsistsOf,TriggeredBy,Result,NRestarts,ExecMainStatus,RuntimeMaxUSec,\
@@ -93,12 +95,9 @@ pub(super) fn show(names: impl IntoIterator<Item = impl AsRef<str>>) -> Result<V
     if patterns.is_empty() {
         return Ok(Vec::new());
     }
-    let mut argv = vec!["systemctl", "show", "--all", PROPERTIES, "--"];
-    argv.extend(patterns.iter().map(String::as_str));
-    let shown = run(&argv)?.stdout;
-    let units = shown.split_terminator("\n\n").map(Unit::parse);
-    let by_id: BTreeMap<String, Unit> = units.map(|unit| (unit.get("Id").to_owned(), unit)).collect();
-    Ok(by_id.into_values().collect())
+    let mut arguments = vec!["show", "--all", PROPERTIES, "--"];
+    arguments.extend(patterns.iter().map(String::as_str));
+    Ok(distinct_units(systemctl::run(&arguments)?.stdout.split_terminator("\n\n")))
 }
 
 /// True if a running unit or a reached target asks for this unit, so that a boot would have started it.

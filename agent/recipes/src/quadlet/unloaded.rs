@@ -3,20 +3,21 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use agent_machine::error::Result;
+
 use super::definition::{Quadlet, belongs_to, defines, drop_in_target};
 use super::generator::Generated;
 use super::units::{Instance, has_changed_since, started};
-use crate::recipe_steps::error::Result;
 
 /// True for a drop-in, and for a file that the machine has already. Either may define a container that was set up by hand.
-pub(crate) fn may_take_over_container(planned: &str) -> bool {
+pub fn may_take_over_container(planned: &str) -> bool {
     let path = Path::new(planned);
     path.exists() || drop_in_target(path).is_some()
 }
 
 /// Returns those of `paths` that a restart would load for the first time. Only the quadlets that a `planned` file
 /// adopts or belongs to count.
-pub(crate) fn unloaded_by_containers(planned: &[String], paths: &BTreeSet<String>) -> Result<BTreeSet<String>> {
+pub(super) fn unloaded_by_containers(planned: &[String], paths: &BTreeSet<String>) -> Result<BTreeSet<String>> {
     let generated = Generated::read()?;
     let mut quadlets: Vec<&Quadlet> = generated.quadlets.iter().filter(|quadlet| quadlet.has_processes()).collect();
     quadlets.retain(|quadlet| {

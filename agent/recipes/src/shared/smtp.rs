@@ -3,7 +3,8 @@
 use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::net::{SocketAddr, TcpStream};
 
-use super::error::{Error, Result, fail};
+use agent_machine::error::{Error, Result, fail};
+
 use super::probe::connect;
 
 /// The reply of a server whose spool is full. That has a finding of its own, and must not fail `health`.
@@ -11,7 +12,7 @@ const NO_SPACE: &str = "452 4.3.1";
 
 /// `host` is the server's own name. With `is_strict`, the server must have space for a mail, and must be ready to begin
 /// TLS if it offers that.
-pub(super) fn talk(address: SocketAddr, host: &str, is_strict: bool) -> Result {
+pub(crate) fn talk(address: SocketAddr, host: &str, is_strict: bool) -> Result {
     let stream = connect(address).map_err(|error| Error::silent(address, error))?;
     let mut session = Session { address, stream: BufReader::new(stream), is_strict };
     let mut offers_tls = false;
@@ -37,7 +38,7 @@ pub(super) fn talk(address: SocketAddr, host: &str, is_strict: bool) -> Result {
 }
 
 /// Returns the reply if a server offers TLS, and cannot begin it.
-pub(super) fn tls_refusal(address: SocketAddr) -> io::Result<Option<String>> {
+pub(crate) fn tls_refusal(address: SocketAddr) -> io::Result<Option<String>> {
     let mut session = Session { address, stream: BufReader::new(connect(address)?), is_strict: false };
     if !session.exchange("")?.starts_with('2') || !session.exchange("EHLO localhost")?.contains("STARTTLS") {
         let _ = session.exchange("QUIT");

@@ -5,26 +5,26 @@
 use std::path::Path;
 use std::time::Duration;
 
+use agent_machine::error::Result;
+use agent_machine::{files, processes};
 use sha2::{Digest as _, Sha256};
 
-use super::error::Result;
-use super::machine::{files, processes};
-use super::step::Step;
+use crate::step::Step;
 
 const TOPIC: &str = "startup";
 
-pub(super) struct Startup {
+pub(crate) struct Startup {
     /// The name of the daemon's process.
-    pub(super) process: &'static str,
+    pub(crate) process: &'static str,
     /// The file or directory with its configuration.
-    pub(super) path: &'static str,
+    pub(crate) path: &'static str,
     /// Whether a line of the file with this name counts only at the start.
-    pub(super) needs_restart: fn(&str, &str) -> bool,
+    pub(crate) needs_restart: fn(&str, &str) -> bool,
 }
 
 impl Startup {
     /// For a check: notes the settings of a daemon that was started by others, as at boot.
-    pub(super) fn remember(&self, step: &Step) {
+    pub(crate) fn remember(&self, step: &Step) {
         let Some(started) = self.started() else { return };
         let (path, time) = (files::before_update(Path::new(self.path)), processes::time_at(started));
         if files::below(&path).iter().all(|file| files::modified(file).is_some_and(|modified| modified <= time)) {
@@ -32,7 +32,7 @@ impl Startup {
         }
     }
 
-    pub(super) fn load(&self, step: &Step, can_reload: bool) -> Result {
+    pub(crate) fn load(&self, step: &Step, can_reload: bool) -> Result {
         let (note, hash) = (step.note(TOPIC), self.hash(Path::new(self.path)));
         let noted = note.read::<(Duration, String)>();
         let is_same = noted.is_some_and(|(started, its)| Some(started) == self.started() && its == hash);

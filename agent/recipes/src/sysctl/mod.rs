@@ -7,12 +7,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use agent_core::{Cause, Discrepancy};
+use agent_machine::error::{Result, fail, fail_on};
+use agent_machine::files;
+use agent_machine::program::print;
 
-use super::error::{Result, fail, fail_on};
-use super::machine::files;
-use super::machine::program::print;
-use super::step::Step;
+use crate::recipe::{ProofProperties, Recipe};
+use crate::step::Step;
 
+pub(crate) const NAME: &str = "sysctl";
 const KERNEL: &str = "/proc/sys";
 const INSTALLED: &str = "/etc/sysctl.d";
 /// A file hides those of the same name in earlier directories.
@@ -39,71 +41,85 @@ struct Written {
     file: PathBuf,
 }
 
-pub(super) fn check(step: &Step) -> Result {
-    let changed = || step.listed().filter(|file| files::name(file).ends_with(".conf"));
-    for setting in changed().flat_map(settings_of).filter(|setting| !setting.is_optional) {
-        if setting.value.is_none() {
-            return fail(setting.message("expected KEY = VALUE"));
+pub(crate) struct Sysctl;
+
+impl Recipe for Sysctl {
+    fn check(&self, step: &Step) -> Result {
+        let changed = || step.listed().filter(|file| files::name(file).ends_with(".conf"));
+        for setting in changed().flat_map(settings_of).filter(|setting| !setting.is_optional) {
+            if setting.value.is_none() {
+                return fail(setting.message("expected KEY = VALUE"));
+            }
+            if !files::is_pattern(&setting.key) && !path_of(&setting.key).is_file() {
+                return fail(setting.message("unknown parameter; a `-` before it makes it optional"));
+            }
         }
-        if !files::is_pattern(&setting.key) && !path_of(&setting.key).is_file() {
-            return fail(setting.message("unknown parameter; a `-` before it makes it optional"));
+        // The reload cannot see the lines that the update removes.
+        let former = effective(changed().flat_map(|file| settings_of(&files::before_update(file))).collect());
+        step.note("former").write(&former.iter().map(|setting| &setting.key).collect::<Vec<_>>());
+        Ok(())
+    }
+
+    fn reload(&self, step: &Step) -> Result {
+        let note = step.note("written");
+        let mut written: BTreeMap<String, Written> = note.read().unwrap_or_default();
+        let mut due: BTreeSet<String> = step.note("former").read().unwrap_or_default();
+        due.extend(written.iter().filter(|(_, its)| step.changes(&its.file)).map(|(key, _)| key.clone()));
+        let settings = effective(all_settings());
+        let mut failures = Vec::new();
+
+        // Parameters that no file has any more.
+        for key in due.iter().filter(|key| settings.iter().all(|setting| setting.key != **key)) {
+            let original = written.remove(key).and_then(|its| its.original);
+            if original.is_none_or(|original| write(key, &original).is_err()) {
+                print(&format!("{} keeps its value until the next boot", swap_separators(key)));
+            }
+        }
+
+        // One parameter can change others, so all are read before the first is written, and after the last.
+        let changed: Vec<&Setting> = settings.iter().filter(|one| one.is_of(step) || due.contains(&one.key)).collect();
+        for Setting { key, file, .. } in changed.iter().copied() {
+            let original = written.remove(key).map_or_else(|| read(key), |its| its.original);
+            written.insert(key.clone(), Written { original, shown: None, file: file.clone() });
+        }
+        note.write(&written);
+        for setting in &changed {
+            let error = write(&setting.key, setting.value.as_deref().unwrap_or_default()).err();
+            failures.extend(error.filter(|_| !setting.is_optional).map(|error| setting.message(&error.to_string())));
+        }
+        for setting in &changed {
+            written.entry(setting.key.clone()).and_modify(|its| its.shown = read(&setting.key));
+        }
+        note.write(&written);
+        fail_on(failures)
+    }
+
+    fn probe(&self, step: &Step) -> Result {
+        let written: BTreeMap<String, Written> = step.note("written").read().unwrap_or_default();
+        let differs = |setting: &Setting| {
+            // A container cannot set most parameters.
+            nix::unistd::access(&path_of(&setting.key), nix::unistd::AccessFlags::W_OK).ok()?;
+            let (wanted, actual) = (setting.value.as_deref()?, read(&setting.key)?);
+            let is_as_written = written.get(&setting.key).is_some_and(|its| its.shown.as_ref() == Some(&actual));
+            (!is_as_written && !is_same(wanted, &actual))
+                .then(|| setting.message(&format!("is {actual}, not {wanted}")))
+        };
+        let settings = effective(all_settings());
+        fail_on(settings.iter().filter(|setting| setting.is_of(step) && !setting.is_optional).filter_map(differs))
+    }
+
+    fn prove(&self, step: &Step) -> Result<Vec<Discrepancy>> {
+        Ok(overridden_among(all_settings(), &step.installed))
+    }
+
+    fn proof_properties(&self) -> ProofProperties {
+        ProofProperties {
+            shared_directory: Some(INSTALLED),
+            is_cheap: true,
+            overridden_code: Some("sysctl-overridden"),
+            ..ProofProperties::default()
         }
     }
-    // The reload cannot see the lines that the update removes.
-    let former = effective(changed().flat_map(|file| settings_of(&files::before_update(file))).collect());
-    step.note("former").write(&former.iter().map(|setting| &setting.key).collect::<Vec<_>>());
-    Ok(())
-}
-
-pub(super) fn reload(step: &Step) -> Result {
-    let note = step.note("written");
-    let mut written: BTreeMap<String, Written> = note.read().unwrap_or_default();
-    let mut due: BTreeSet<String> = step.note("former").read().unwrap_or_default();
-    due.extend(written.iter().filter(|(_, its)| step.changes(&its.file)).map(|(key, _)| key.clone()));
-    let settings = effective(all_settings());
-    let mut failures = Vec::new();
-
-    // Parameters that no file has any more.
-    for key in due.iter().filter(|key| settings.iter().all(|setting| setting.key != **key)) {
-        let original = written.remove(key).and_then(|its| its.original);
-        if original.is_none_or(|original| write(key, &original).is_err()) {
-            print(&format!("{} keeps its value until the next boot", swap_separators(key)));
-        }
-    }
-
-    // One parameter can change others, so all are read before the first is written, and after the last.
-    let changed: Vec<&Setting> = settings.iter().filter(|one| one.is_of(step) || due.contains(&one.key)).collect();
-    for Setting { key, file, .. } in changed.iter().copied() {
-        let original = written.remove(key).map_or_else(|| read(key), |its| its.original);
-        written.insert(key.clone(), Written { original, shown: None, file: file.clone() });
-    }
-    note.write(&written);
-    for setting in &changed {
-        let error = write(&setting.key, setting.value.as_deref().unwrap_or_default()).err();
-        failures.extend(error.filter(|_| !setting.is_optional).map(|error| setting.message(&error.to_string())));
-    }
-    for setting in &changed {
-        written.entry(setting.key.clone()).and_modify(|its| its.shown = read(&setting.key));
-    }
-    note.write(&written);
-    fail_on(failures)
-}
-
-pub(super) fn probe(step: &Step) -> Result {
-    let written: BTreeMap<String, Written> = step.note("written").read().unwrap_or_default();
-    let differs = |setting: &Setting| {
-        // A container cannot set most parameters.
-        nix::unistd::access(&path_of(&setting.key), nix::unistd::AccessFlags::W_OK).ok()?;
-        let (wanted, actual) = (setting.value.as_deref()?, read(&setting.key)?);
-        let is_as_written = written.get(&setting.key).is_some_and(|its| its.shown.as_ref() == Some(&actual));
-        (!is_as_written && !is_same(wanted, &actual)).then(|| setting.message(&format!("is {actual}, not {wanted}")))
-    };
-    let settings = effective(all_settings());
-    fail_on(settings.iter().filter(|setting| setting.is_of(step) && !setting.is_optional).filter_map(differs))
-}
-
-pub(super) fn prove(step: &Step) -> Result<Vec<Discrepancy>> {
-    Ok(overridden_among(all_settings(), &step.installed))
 }
 
 /// `all` are in the order in which a boot applies them.

@@ -5,13 +5,14 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use super::change::{Change, template_of, type_of};
-use crate::recipe_steps::error::{Error, Result, fail, fail_on};
-use crate::recipe_steps::machine::files;
-use crate::recipe_steps::machine::program::{Output, attempt, print, run};
-use crate::recipe_steps::step::Step;
+use agent_machine::error::{Error, Result, fail, fail_on};
+use agent_machine::files;
+use agent_machine::program::{Output, attempt, print, run};
 
-pub(in crate::recipe_steps) fn check(step: &Step) -> Result {
+use super::change::{Change, template_of, type_of};
+use crate::step::Step;
+
+pub(super) fn check(step: &Step) -> Result {
     let directories = run(&["systemd-analyze", "unit-paths"])?.stdout;
     let scratch = tempfile::tempdir().map_err(|error| Error::file("write to", &std::env::temp_dir(), error))?;
     let (mut units, mut stand_ins) = (BTreeSet::new(), BTreeSet::new());

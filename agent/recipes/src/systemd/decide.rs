@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use agent_core::work::units::is_firewall;
+use agent_machine::unit::Unit;
 
 use super::change::{Change, is_drop_in_of, template_of, type_of};
 use super::start_files::StartFiles;
-use crate::unit::Unit;
+use crate::nftables::is_firewall;
 
 /// Their restart would end logins, or this update. They go on until the next boot.
 const SPARED: [&str; 8] = [
@@ -123,7 +123,7 @@ pub(super) fn is_spared(unit: &Unit, units: &[Unit]) -> bool {
 }
 
 /// Whether `eccfg run` may restart a unit of a service. Its sockets and timers stay, so that no client is refused.
-pub(crate) fn is_restartable(unit: &Unit) -> bool {
+pub fn is_restartable(unit: &Unit) -> bool {
     matches!(type_of(unit.get("Id")), "service" | "target") && !is_job(unit) && !must_not_restart(unit)
 }
 

@@ -1,15 +1,16 @@
 //! Committed lines that systemd reads, and that reach no process.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
+use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 
 use agent_core::{Cause, Discrepancy};
+use agent_machine::unit::Unit;
+use agent_machine::{files, processes};
 
 use super::settings;
 use super::start_files::StartFiles;
-use crate::recipe_steps::machine::files;
-use crate::recipe_steps::step::Step;
-use crate::unit::Unit;
+use crate::step::Step;
 
 /// Finds the first line of each `EnvironmentFile` that begins with the shell's `export`.
 ///
@@ -20,7 +21,7 @@ pub(super) fn exports(unit: &Unit, step: &Step) -> Vec<Discrepancy> {
         if !step.lists(&file) || unit.get("ExecStart").contains(&*file.to_string_lossy()) {
             continue;
         }
-        let environment = files::text(format!("/proc/{}/environ", unit.get("MainPID")));
+        let environment = unit.get("MainPID").parse().map(processes::environment).unwrap_or_default();
         if let Some(at) = files::text(&file).lines().position(|line| is_lost_export(line, &environment)) {
             found.push(not_loaded(&file, at + 1, "systemd ignores this line", "remove `export`".to_owned()));
         }
@@ -28,10 +29,10 @@ pub(super) fn exports(unit: &Unit, step: &Step) -> Vec<Discrepancy> {
     found
 }
 
-fn is_lost_export(line: &str, environment: &str) -> bool {
+fn is_lost_export(line: &str, environment: &HashMap<OsString, OsString>) -> bool {
     let Some((head, _)) = line.split_once('=') else { return false };
     let ["export", name] = head.split_whitespace().collect::<Vec<_>>()[..] else { return false };
-    !environment.split('\0').any(|variable| variable.split('=').next() == Some(name))
+    !environment.contains_key(OsStr::new(name))
 }
 
 /// Finds a setting for processes in a unit that only wraps others, unless one of those has the setting too.

@@ -7,11 +7,12 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use agent_machine::systemctl;
+use agent_machine::unit::Unit;
+
 use super::proof::start_of;
 use super::{units_of_files, with_instances};
-use crate::recipe_steps::machine::note::Note;
-use crate::recipe_steps::machine::program::run;
-use crate::unit::Unit;
+use crate::note::Note;
 
 /// The files that need no restart, each with the time of its last change.
 type Loaded = BTreeMap<PathBuf, Option<SystemTime>>;
@@ -20,7 +21,7 @@ type Loaded = BTreeMap<PathBuf, Option<SystemTime>>;
 /// is that of the recipe `systemd`, which finds out from [`without_loaded`] what it may skip.
 ///
 /// systemd must not have been told to read the files since they were compared.
-pub(crate) fn have_loaded(service: &str, units: &[String], paths: &[String]) -> bool {
+pub fn have_loaded(service: &str, units: &[String], paths: &[String]) -> bool {
     let mut names = units_of_files(paths);
     names.extend(units.iter().cloned());
     let mut due = names.clone();
@@ -39,7 +40,7 @@ pub(super) fn without_loaded(service: &str, mut paths: Vec<PathBuf>) -> Vec<Path
 }
 
 /// Returns the files that a running service has not loaded. The services are these units, and those of the files.
-pub(crate) fn changed_since_start(units: &[String], paths: &[String]) -> BTreeSet<String> {
+pub fn changed_since_start(units: &[String], paths: &[String]) -> BTreeSet<String> {
     let mut names = units_of_files(paths);
     names.extend(units.iter().cloned());
     let mut changed = BTreeSet::new();
@@ -117,6 +118,5 @@ fn is_unread(unit: &Unit) -> bool {
 }
 
 fn needs_daemon_reload(unit: &str) -> bool {
-    let shown = run(&["systemctl", "show", "--value", "--property=NeedDaemonReload", "--", unit]);
-    shown.is_ok_and(|shown| shown.stdout.trim() == "yes")
+    systemctl::property(unit, "NeedDaemonReload").is_ok_and(|value| value == "yes")
 }

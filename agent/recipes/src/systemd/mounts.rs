@@ -9,18 +9,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use agent_core::{Cause, Discrepancy};
+use agent_machine::error::{Result, fail};
+use agent_machine::program::print;
+use agent_machine::unit::Unit;
+use agent_machine::{files, processes, systemctl};
 use serde::{Deserialize, Serialize};
 
 use super::change::type_of;
 use super::settings;
-use crate::recipe_steps::error::{Result, fail};
-use crate::recipe_steps::machine::files;
-use crate::recipe_steps::machine::note::Note;
-use crate::recipe_steps::machine::program::{print, systemctl};
-use crate::recipe_steps::step::Step;
-use crate::unit::Unit;
+use crate::note::Note;
+use crate::step::Step;
 
-pub(crate) const FSTAB: &str = "/etc/fstab";
+pub const FSTAB: &str = "/etc/fstab";
 /// Defaults, and options that only `mount` and systemd read. A remount with them may leave the kernel's entry as it is.
 const IDLE_OPTIONS: &[&str] = &[
     "", "defaults", "rw", "suid", "dev", "exec", "async", "atime", "relatime", "auto", "noauto", "nofail", "_netdev",
@@ -64,7 +64,7 @@ pub(super) fn remount(unit: &Unit, step: &Step) -> Result {
         return Ok(());
     }
     let id = unit.get("Id");
-    if systemctl(&["reload"], &[id.to_owned()]).is_err() {
+    if systemctl::act(&["reload"], &[id.to_owned()]).is_err() {
         let why = format!("{id} cannot be remounted; `journalctl -u {id}` says why");
         if step.undoes.is_none() && !is_rigid(unit) {
             return fail(format!("{why}; if its options need a new mount, stop the unit during the update"));
@@ -88,7 +88,7 @@ pub(super) fn prove(units: &[Unit], step: &Step) -> Vec<Discrepancy> {
     // A mount unit takes precedence over a line for the same directory.
     let declarations = of_fstab(&files::text(FSTAB)).into_iter().chain(units.iter().filter_map(of_unit));
     let declarations: BTreeMap<String, Declaration> = declarations.map(|one| (one.target.clone(), one)).collect();
-    let mut mounted = mounted(&files::text("/proc/1/mountinfo"));
+    let mut mounted = mounted(&processes::mount_table());
 
     let mut found = Vec::new();
     for (target, declaration) in declarations {

@@ -7,8 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use agent_core::work::units::is_firewall;
 use agent_core::{Cause, Discrepancy};
+use agent_machine::error::Result;
+use agent_machine::files;
+use agent_machine::unit::Unit;
 use ec_wire::timestamps;
 use sha2::{Digest as _, Sha256};
 
@@ -16,11 +18,9 @@ use super::change::type_of;
 use super::decide::{ends_by_itself, is_inactive, is_spared, is_wrapper_of_package};
 use super::start_files::StartFiles;
 use super::{ignored, is_failing, mounts, overrides, settings, timers, with_instances};
-use crate::recipe_steps::error::Result;
-use crate::recipe_steps::machine::files;
-use crate::recipe_steps::machine::note::Note;
-use crate::recipe_steps::step::Step;
-use crate::unit::Unit;
+use crate::nftables::is_firewall;
+use crate::note::Note;
+use crate::step::Step;
 
 /// The beginnings of the keys that a running unit follows after `daemon-reload`.
 const FOLLOWED: [&str; 12] = [
@@ -48,7 +48,7 @@ struct Loaded {
     digests: Digests,
 }
 
-pub(in crate::recipe_steps) fn prove(step: &Step) -> Result<Vec<Discrepancy>> {
+pub(super) fn prove(step: &Step) -> Result<Vec<Discrepancy>> {
     let units = with_instances(&step.units)?;
     let mut found = mounts::prove(&units, step);
     for unit in units.iter().filter(|unit| unit.get("LoadState") == "loaded") {

@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::recipe_steps::machine::files;
-use crate::unit::Unit;
+use agent_machine::files;
+use agent_machine::unit::Unit;
 
 #[derive(Debug)]
 pub(super) struct Setting {

@@ -2,9 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
+use agent_machine::files;
+use agent_machine::unit::Unit;
+
 use super::settings::{self, Setting};
-use crate::recipe_steps::machine::files;
-use crate::unit::Unit;
 
 /// Where systemd looks for a credential that has no absolute path.
 const STORES: [&str; 6] = [

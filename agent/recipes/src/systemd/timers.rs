@@ -3,13 +3,13 @@
 //! Only a repeating timer that has ended raises a lasting finding. A single date passes, and a timer may be off on purpose.
 
 use agent_core::Discrepancy;
+use agent_machine::error::Result;
+use agent_machine::unit::Unit;
 
 use super::ignored::not_loaded;
 use super::properties;
 use super::settings::{self, Setting};
-use crate::recipe_steps::error::Result;
-use crate::recipe_steps::step::Step;
-use crate::unit::Unit;
+use crate::step::Step;
 
 pub(super) fn without_next_run(timer: &Unit, step: &Step) -> Result<Option<Discrepancy>> {
     let settings = settings::of_unit(timer);

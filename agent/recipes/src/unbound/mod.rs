@@ -1,31 +1,47 @@
 //! Unbound. A reload keeps its sockets open, and ignores settings such as `interface` without a word.
 
-use super::error::Result;
-use super::machine::program::{print, run};
-use super::probe::Daemon;
-use super::startup::Startup;
-use super::step::Step;
+use agent_core::Discrepancy;
+use agent_machine::error::Result;
+use agent_machine::program::{print, run};
+
+use crate::recipe::Recipe;
+use crate::shared::complaints;
+use crate::shared::probe::Daemon;
+use crate::shared::startup::Startup;
+use crate::step::Step;
 
 /// It uses only one of two forward or stub zones with the same name.
-pub(super) const COMPLAINTS: [&str; 2] = ["duplicate forward zone", "second hints for zone"];
+const COMPLAINTS: [&str; 2] = ["duplicate forward zone", "second hints for zone"];
 const STARTUP: Startup = Startup { process: "unbound", path: "/etc/unbound", needs_restart };
 /// The beginnings of the settings that a reload is known to load.
 const RELOADED: &str = "server: name: local- access-control forward- stub- private- domain-insecure cache- hide- \
                         harden- prefetch serve-expired verbosity log-queries log-replies";
 
-pub(super) fn check(step: &Step) -> Result {
-    STARTUP.remember(step);
-    print(&run(&["unbound-checkconf"])?.stderr);
-    Ok(())
-}
+pub(crate) struct Unbound;
 
-pub(super) fn reload(step: &Step) -> Result {
-    // The unit copies the files into a chroot only at the start.
-    STARTUP.load(step, run(&["unbound-checkconf", "-o", "chroot"])?.stdout.trim().is_empty())
-}
+impl Recipe for Unbound {
+    fn check(&self, step: &Step) -> Result {
+        STARTUP.remember(step);
+        print(&run(&["unbound-checkconf"])?.stderr);
+        Ok(())
+    }
 
-pub(super) fn probe() -> Result {
-    Daemon::named("Unbound", &["unbound"])?.ask_dns()
+    fn reload(&self, step: &Step) -> Result {
+        // The unit copies the files into a chroot only at the start.
+        STARTUP.load(step, run(&["unbound-checkconf", "-o", "chroot"])?.stdout.trim().is_empty())
+    }
+
+    fn restart(&self, step: &Step) -> Result {
+        self.reload(step)
+    }
+
+    fn probe(&self, _: &Step) -> Result {
+        Daemon::named("Unbound", &["unbound"])?.ask_dns()
+    }
+
+    fn prove(&self, step: &Step) -> Result<Vec<Discrepancy>> {
+        Ok(complaints::since(step.reloaded, "unbound", &COMPLAINTS))
+    }
 }
 
 fn needs_restart(file: &str, line: &str) -> bool {

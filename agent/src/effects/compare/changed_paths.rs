@@ -4,9 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use agent_core::work::files::{Compared, Comparison};
 use agent_core::{MachinePath, Service};
+use agent_recipes::paths::has_check;
 use config_plan::programs::name_in_program;
-
-use crate::recipe_steps::paths::has_check;
 
 /// By service: the paths of the machine that an installation changes.
 pub(super) type ChangedPaths = BTreeMap<String, BTreeSet<MachinePath>>;

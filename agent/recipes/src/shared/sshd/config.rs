@@ -5,40 +5,40 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use crate::recipe_steps::machine::files;
+use agent_machine::files;
 
-pub(super) const MAIN: &str = "/etc/ssh/sshd_config";
+pub(crate) const MAIN: &str = "/etc/ssh/sshd_config";
 const DIRECTORY: &str = "/etc/ssh";
 /// sshd's own limit for nested `Include` lines.
 const MAX_DEPTH: usize = 16;
 
 #[derive(Debug)]
 pub(crate) struct Config {
-    pub(super) main: PathBuf,
+    pub(crate) main: PathBuf,
     /// Without `Include` and `Match`. The options of the command line come first.
-    pub(super) lines: Vec<Line>,
+    pub(crate) lines: Vec<Line>,
     files: BTreeSet<PathBuf>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Line {
     /// `None` for an option of the command line.
-    pub(super) file: Option<PathBuf>,
-    pub(super) number: usize,
+    pub(crate) file: Option<PathBuf>,
+    pub(crate) number: usize,
     /// As it is written.
-    pub(super) keyword: String,
+    pub(crate) keyword: String,
     /// The keyword as `sshd -T` prints it.
-    pub(super) setting: String,
-    pub(super) value: String,
+    pub(crate) setting: String,
+    pub(crate) value: String,
     /// The `Match` lines that it depends on, the outermost first.
-    pub(super) blocks: Vec<Line>,
+    pub(crate) blocks: Vec<Line>,
     /// An edit of the service owns it, in a file of the machine.
-    pub(super) is_edited: bool,
+    pub(crate) is_edited: bool,
 }
 
 impl Config {
     /// `options` are the lines that the command line stands for.
-    pub(super) fn read(main: &Path, options: &[String]) -> Config {
+    pub(crate) fn read(main: &Path, options: &[String]) -> Config {
         let lines = options.iter().filter_map(|option| Line::parse(option)).collect();
         let mut config = Config { main: main.to_owned(), lines, files: BTreeSet::new() };
         config.include(main, &[], 0);
@@ -46,7 +46,7 @@ impl Config {
     }
 
     /// `edited` has the lines that edits own, by file.
-    pub(super) fn mark_edited(&mut self, edited: &BTreeMap<PathBuf, Vec<String>>) {
+    pub(crate) fn mark_edited(&mut self, edited: &BTreeMap<PathBuf, Vec<String>>) {
         for line in &mut self.lines {
             let texts = line.file.as_ref().and_then(|file| edited.get(file));
             let mut owned = texts.into_iter().flatten().filter_map(|text| Line::parse(text));
@@ -59,7 +59,7 @@ impl Config {
     }
 
     /// True if sshd reads the file, perhaps through a link.
-    pub(super) fn reads(&self, file: &Path) -> bool {
+    pub(crate) fn reads(&self, file: &Path) -> bool {
         self.files.iter().any(|read| read.canonicalize().ok() == file.canonicalize().ok())
     }
 
@@ -93,7 +93,7 @@ impl Config {
 
 impl Line {
     /// Returns `None` for a comment or an empty line.
-    pub(super) fn parse(text: &str) -> Option<Line> {
+    pub(crate) fn parse(text: &str) -> Option<Line> {
         let (keyword, value) = text.trim().split_once([' ', '\t', '='])?;
         if keyword.starts_with('#') {
             return None;
@@ -119,17 +119,17 @@ impl Line {
     }
 
     /// True if it is committed: in one of these installed files, or as an edit.
-    pub(super) fn is_in(&self, paths: &BTreeSet<PathBuf>) -> bool {
+    pub(crate) fn is_in(&self, paths: &BTreeSet<PathBuf>) -> bool {
         let Some(file) = &self.file else { return false };
         self.is_edited || paths.contains(file) || file.canonicalize().is_ok_and(|real| paths.contains(&real))
     }
 
-    pub(super) fn words(&self) -> impl Iterator<Item = &str> {
+    pub(crate) fn words(&self) -> impl Iterator<Item = &str> {
         self.value.split(' ').map(|word| word.trim_matches(['"', '\'']))
     }
 
     /// The criteria of its blocks, such as `("user", "alice")`. `Match all` has none.
-    pub(super) fn criteria(&self) -> BTreeSet<(String, &str)> {
+    pub(crate) fn criteria(&self) -> BTreeSet<(String, &str)> {
         let mut criteria = BTreeSet::new();
         for block in &self.blocks {
             let mut words = block.words().flat_map(|word| word.split('='));

@@ -1,22 +1,23 @@
 //! Asks sshd for its effective configuration, with the options of the running listener. That logs nothing.
 
+pub(crate) mod config;
+
 use std::io::ErrorKind;
 use std::path::Path;
 
+use agent_machine::error::{Error, Result};
+use agent_machine::processes::{self, Process};
+use agent_machine::program::{run, run_with_input};
 use ec_daemon::os::files::create_dirs;
 
-use super::config::{Config, Line, MAIN};
-use crate::recipe_steps::error::{Error, Result};
-use crate::recipe_steps::machine::files;
-use crate::recipe_steps::machine::processes::{self, Process};
-use crate::recipe_steps::machine::program::{run, run_with_input};
+use self::config::{Config, Line, MAIN};
 
 pub(crate) struct Sshd {
     pub(crate) config: Config,
     /// For a connection that no criterion of a `Match` line selects.
     pub(crate) settings: Settings,
     /// What sshd says about lines and keys that it skips.
-    pub(super) warnings: String,
+    pub(crate) warnings: String,
     arguments: Vec<String>,
 }
 
@@ -62,14 +63,14 @@ impl Sshd {
     }
 
     /// Returns the settings that this text alone would give.
-    pub(super) fn settings_of(&self, text: &str) -> Result<Settings> {
+    pub(crate) fn settings_of(&self, text: &str) -> Result<Settings> {
         let mut arguments = vec!["-f/dev/stdin".to_owned()];
         arguments.extend(self.settings.values("HostKey").map(|key| format!("-h{key}")));
         Ok(Settings(run_with_input(&test_command(&arguments), text)?.stdout))
     }
 
     /// Returns the value as sshd prints it, such as `60` for `1m`. A line that is invalid alone stays as it is written.
-    pub(super) fn normalized(&self, line: &Line) -> String {
+    pub(crate) fn normalized(&self, line: &Line) -> String {
         match self.settings_of(&format!("{} {}\n", line.keyword, line.value)) {
             Ok(settings) => settings.value(&line.setting),
             Err(_) => line.value.clone(),
@@ -90,23 +91,29 @@ impl Settings {
 }
 
 /// The processes of sessions listen too, on the ports that their users forward. Any user can name a process `sshd`.
-pub(super) fn listeners() -> Vec<Process> {
+pub(crate) fn listeners() -> Vec<Process> {
     let mut listeners = processes::named(&["sshd"]);
     listeners.retain(|process| {
         let title = process.arguments().join(" ");
-        (title.contains("[listener]") || title.starts_with("/usr/sbin/sshd")) && is_of_root(process)
+        (title.contains("[listener]") || title.starts_with("/usr/sbin/sshd")) && process.uid() == Some(0)
     });
     listeners
 }
 
-fn is_of_root(process: &Process) -> bool {
-    files::text(format!("/proc/{}/status", process.id)).contains("\nUid:\t0\t")
+/// Whether sshd's main file includes this one.
+pub(crate) fn reads(file: &Path) -> bool {
+    Config::read(Path::new(MAIN), &[]).reads(file)
+}
+
+/// For remedies. A reload would end a listener that has its socket from systemd.
+pub(crate) fn restart_command() -> &'static str {
+    if Path::new("/etc/debian_version").exists() { "`systemctl restart ssh`" } else { "`systemctl restart sshd`" }
 }
 
 /// A second sshd has a unit and files of its own.
 fn is_of_main_unit(process: &Process) -> bool {
-    let groups = files::text(format!("/proc/{}/cgroup", process.id));
-    process.parent == 1 && groups.lines().any(|line| line.ends_with("/ssh.service") || line.ends_with("/sshd.service"))
+    let is_main = |group: &String| group.ends_with("/ssh.service") || group.ends_with("/sshd.service");
+    process.parent == 1 && process.cgroups().iter().any(is_main)
 }
 
 fn test_command(arguments: &[String]) -> Vec<&str> {
