@@ -4,11 +4,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use agent_core::{OwnKeys, Service};
-use config_documents::recipes::system;
 use config_documents::schema::agent::Existing;
 use config_documents::schema::boot::Boot;
 use config_plan::templates;
-use ec_client::node_config::{AGENT, BOOT, NodeConfig, NodeConfigError};
+use ec_client::node_config::{self, AGENT, BOOT, NodeConfig, NodeConfigError};
 use ec_daemon::proxy::ProxySetting;
 use ec_wire::ServerUrl;
 use ec_wire::spec::Declarations;
@@ -82,8 +81,7 @@ impl Config {
 
 /// Returns what the servers and the planner have to know of a node with these services.
 pub(crate) fn declarations(services: &[Arc<Service>], is_managed: bool) -> Declarations {
-    let services = services.iter().map(|service| service.declaration.clone()).collect();
-    Declarations { services, systems: is_managed.then(system::names) }
+    node_config::declarations(services.iter().map(|service| service.declaration.clone()).collect(), is_managed)
 }
 
 /// Returns the service at this position of `agent.toml`.

@@ -4,6 +4,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use agent_core::{Agent, Settings, Situation};
+use agent_machine::systemd;
 use config_documents::schema::boot::Autoupdate;
 use ec_daemon::identity::ReloadingIdentity;
 use ec_daemon::os::service_manager;
@@ -33,7 +34,6 @@ use super::effects::stored::LedgerFiles;
 use super::effects::{Effects, Shared};
 use super::report::Reporter;
 use super::servers::Cluster;
-use super::services::systemd;
 
 use super::{AgentError, Options, downloads, fault, follow, verify_node};
 
@@ -410,6 +410,7 @@ impl EventLoop {
             node: self.node.clone(),
             boot_id: ec_lock::boot_id(),
             is_managed: boot.managed,
+            firewall_unit: agent_recipes::nftables::UNIT.to_owned(),
             is_manual: boot.autoupdate == Autoupdate::Never,
             keeps_own_files: self.config.keeps_own_files,
             reloads: boot.reload_config_on_update,

@@ -26,7 +26,6 @@ mod gatekeeper;
 mod install;
 mod left;
 mod older_servers;
-mod output;
 mod pool;
 mod renewal;
 mod report;
@@ -37,7 +36,6 @@ mod services;
 mod simulation;
 mod states;
 mod stop;
-mod transcript;
 mod with_spare;
 
 use std::path::PathBuf;

@@ -4,9 +4,9 @@
 //! decide whether it may, so the agent only asks while it cannot follow its target.
 
 use std::path::Path;
-use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use agent_machine::systemctl;
 use ec_client::pool::{Application, TOKEN_FILE};
 use ec_daemon::client::ApiClient;
 use ec_daemon::enroll::installed_units;
@@ -55,12 +55,10 @@ pub(crate) fn hand_over(options: &Options, data: &Path, former: &str, identity: 
     let kept = data.with_added_extension(format!("left-{former}"));
     files::rename(data, &kept).map_err(|error| AgentError::Start(Box::new(error)))?;
     identity.store(&options.identity)?;
-    if installed_units::are_installed(&options.config) {
-        let mut systemctl = Command::new("systemctl");
-        systemctl.args(["try-restart", "--no-block", "logd", "cidr"]).stdin(Stdio::null());
-        if !systemctl.status().is_ok_and(|status| status.success()) {
-            tracing::warn!("logd and cidr keep the old name until they are restarted");
-        }
+    if installed_units::are_installed(&options.config)
+        && let Err(error) = systemctl::run(&["try-restart", "--no-block", "logd", "cidr"])
+    {
+        tracing::warn!(%error, "logd and cidr keep the old name until they are restarted");
     }
     Ok(())
 }

@@ -7,6 +7,7 @@
 
 use std::time::Duration;
 
+use agent_machine::systemd;
 use ec_daemon::os::shutdown::Shutdown;
 use tokio_util::sync::CancellationToken;
 
@@ -66,6 +67,11 @@ impl Stop {
     /// the same one.
     pub(crate) async fn is_imminent(&self) -> bool {
         tokio::time::timeout(self.signal_delay, self.requested.cancelled()).await.is_ok()
+    }
+
+    /// Whether the agent or the machine stops, so that a failure says nothing about a service.
+    pub(crate) async fn is_interrupted(&self) -> bool {
+        self.is_imminent().await || systemd::is_stopping().await
     }
 
     pub(crate) fn has_expired(&self) -> bool {

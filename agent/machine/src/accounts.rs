@@ -7,20 +7,21 @@ use nix::errno::Errno;
 use nix::unistd::{Gid, Group, User};
 
 use super::Obstacle;
-use crate::recipe_steps::{StepError, run_program};
+use crate::error::Error;
+use crate::program;
 
 const NO_HOME: &str = "/nonexistent";
 const NO_SHELL: &str = "/usr/sbin/nologin";
 
-pub(crate) fn provide_group(name: &str) -> Result<(), Obstacle> {
+pub fn provide_group(name: &str) -> Result<(), Obstacle> {
     if group(name)?.is_none() {
-        run_program(&["groupadd", "--system", "--", name])?;
+        program::run(&["groupadd", "--system", "--", name])?;
     }
     Ok(())
 }
 
 /// Creates a user, or gives an existing one the declared home and shell. Returns a remark if it has another id.
-pub(crate) fn provide_user(wanted: &declared::User) -> Result<Option<String>, Obstacle> {
+pub fn provide_user(wanted: &declared::User) -> Result<Option<String>, Obstacle> {
     let name = &wanted.name;
     let Some(present) = User::from_name(name).map_err(|cause| lookup_failed(name, cause))? else {
         return create(wanted).map(|()| None);
@@ -28,20 +29,20 @@ pub(crate) fn provide_user(wanted: &declared::User) -> Result<Option<String>, Ob
     for (option, value, actual) in [("--home", &wanted.home, &present.dir), ("--shell", &wanted.shell, &present.shell)]
     {
         if let Some(value) = value.as_ref().filter(|value| Path::new(value) != actual) {
-            run_program(&["usermod", option, value, "--", name]).map_err(|error| change_failed(name, error))?;
+            program::run(&["usermod", option, value, "--", name]).map_err(|error| change_failed(name, error))?;
         }
     }
     let other = wanted.uid.filter(|uid| *uid != present.uid.as_raw());
     Ok(other.map(|uid| format!("the user {name} keeps its id {}, and does not get {uid}", present.uid)))
 }
 
-pub(crate) fn is_member(user: &str, name: &str) -> Result<bool, Obstacle> {
+pub fn is_member(user: &str, name: &str) -> Result<bool, Obstacle> {
     Ok(group(name)?.is_some_and(|group| group.mem.iter().any(|member| member == user)))
 }
 
-pub(crate) fn set_member(user: &str, group: &str, is_wanted: bool) -> Result<(), Obstacle> {
+pub fn set_member(user: &str, group: &str, is_wanted: bool) -> Result<(), Obstacle> {
     if is_member(user, group)? != is_wanted {
-        run_program(&["gpasswd", if is_wanted { "--add" } else { "--delete" }, user, group])?;
+        program::run(&["gpasswd", if is_wanted { "--add" } else { "--delete" }, user, group])?;
     }
     Ok(())
 }
@@ -53,7 +54,7 @@ fn create(user: &declared::User) -> Result<(), Obstacle> {
     if let Some(id) = id.as_deref().filter(|_| user.uid.is_some_and(is_free))
         && group(name)?.is_none()
     {
-        run_program(&["groupadd", "--system", "--gid", id, "--", name])?;
+        program::run(&["groupadd", "--system", "--gid", id, "--", name])?;
     }
     provide_group(name)?;
 
@@ -65,7 +66,7 @@ fn create(user: &declared::User) -> Result<(), Obstacle> {
         command.extend(["--uid", id]);
     }
     command.extend(["--", name]);
-    run_program(&command)?;
+    program::run(&command)?;
     Ok(())
 }
 
@@ -74,7 +75,7 @@ fn group(name: &str) -> Result<Option<Group>, Obstacle> {
 }
 
 /// `usermod` changes no home while its user has a process.
-fn change_failed(name: &str, error: StepError) -> Obstacle {
+fn change_failed(name: &str, error: Error) -> Obstacle {
     if !error.to_string().contains("is currently used by process") {
         return error.into();
     }
@@ -94,7 +95,7 @@ mod tests {
     use super::*;
 
     fn message(of_usermod: &str) -> String {
-        change_failed("app", StepError::Service(of_usermod.to_owned())).to_string()
+        change_failed("app", Error::Service(of_usermod.to_owned())).to_string()
     }
 
     #[test]

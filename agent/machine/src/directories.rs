@@ -19,7 +19,7 @@ const DEFAULT_MODE: u32 = 0o755;
 const FLAGS: OFlags = OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
 
 /// Creates a directory, or gives an existing one the declared owner and mode.
-pub(crate) fn provide(directory: &Directory) -> Result<(), Obstacle> {
+pub fn provide(directory: &Directory) -> Result<(), Obstacle> {
     let failed = |why: &dyn std::fmt::Display| Obstacle::refused(format!("{}: {why}", directory.path));
     let owner = directory.owner.as_deref().map(ownership::parse_owner).transpose().map_err(|error| failed(&error))?;
     let owner = ownership::ownership(owner, 0);
@@ -29,18 +29,18 @@ pub(crate) fn provide(directory: &Directory) -> Result<(), Obstacle> {
 }
 
 /// An empty directory of root may come from a package, or be a mount point.
-pub(crate) fn is_in_use(path: &str) -> bool {
+pub fn is_in_use(path: &str) -> bool {
     let mut entries = std::fs::read_dir(path).into_iter().flatten().filter_map(Result::ok);
     permissions(path).is_some_and(|found| found.uid != 0) || entries.any(|entry| entry.file_name() != "lost+found")
 }
 
-pub(crate) fn permissions(path: &str) -> Option<Permissions> {
+pub fn permissions(path: &str) -> Option<Permissions> {
     let stat = rustix::fs::fstat(open(path).ok()?).ok()?;
     Some(Permissions { uid: stat.st_uid, gid: stat.st_gid, mode: stat.st_mode & 0o7777 })
 }
 
 /// Does nothing where there is no directory.
-pub(crate) fn reset(path: &str, Permissions { uid, gid, mode }: Permissions) -> Result<(), Obstacle> {
+pub fn reset(path: &str, Permissions { uid, gid, mode }: Permissions) -> Result<(), Obstacle> {
     let Ok(directory) = open(path) else { return Ok(()) };
     set_permissions(&directory, Some(uid), Some(gid), Some(mode))
         .map_err(|error| Obstacle::refused(format!("{path}: {error}")))
@@ -62,7 +62,7 @@ fn set_permissions(directory: &OwnedFd, uid: Option<u32>, gid: Option<u32>, mode
     Ok(())
 }
 
-pub(crate) fn open_or_create(path: &str, mode: u32) -> io::Result<OwnedFd> {
+pub fn open_or_create(path: &str, mode: u32) -> io::Result<OwnedFd> {
     let mut directory = rustix::fs::open("/", FLAGS, Mode::empty())?;
     let mut reached = String::new();
     for name in path.split('/').skip(1) {

@@ -15,7 +15,7 @@ const SCRIPT_DIRECTORIES: [&str; 2] = ["/etc/init.d/", "/etc/rc.d/init.d/"];
 /// The runlevels that systemd maps to the targets of an ordinary boot.
 const RUNLEVELS: [&str; 4] = ["/etc/rc2.d", "/etc/rc3.d", "/etc/rc4.d", "/etc/rc5.d"];
 
-pub(crate) fn units() -> BTreeSet<String> {
+pub fn units() -> BTreeSet<String> {
     let mut units = enabled_scripts();
     for name in names_in(Path::new(OF_MACHINE)) {
         if name.ends_with(".wants") || name.ends_with(".requires") {
@@ -29,7 +29,7 @@ pub(crate) fn units() -> BTreeSet<String> {
 }
 
 /// Returns the unit that a file of a package defines.
-pub(crate) fn unit_of(path: &str) -> Option<String> {
+pub fn unit_of(path: &str) -> Option<String> {
     if let Some(script) = SCRIPT_DIRECTORIES.iter().find_map(|directory| path.strip_prefix(directory)) {
         return unit_of_script(script);
     }
@@ -44,14 +44,14 @@ pub(crate) fn is_script_enabled(unit: &str) -> Option<bool> {
 }
 
 /// Returns the units in `Required-Start` of a unit's init script. systemd makes only an order of them.
-pub(crate) fn required_by_script(unit: &str) -> Vec<String> {
+pub fn required_by_script(unit: &str) -> Vec<String> {
     let text = script_of(unit).and_then(|script| std::fs::read_to_string(script).ok()).unwrap_or_default();
     let names = text.lines().find_map(|line| line.strip_prefix("# Required-Start:")).unwrap_or_default();
     names.split_whitespace().map(|name| format!("{name}.service")).collect()
 }
 
 /// Returns the name of the file that an instance such as `a@b.service` comes from.
-pub(crate) fn file_of(unit: &str) -> String {
+pub fn file_of(unit: &str) -> String {
     match (unit.split_once('@'), unit.rsplit_once('.')) {
         (Some((stem, _)), Some((_, kind))) => format!("{stem}@.{kind}"),
         _ => unit.to_owned(),
@@ -59,7 +59,7 @@ pub(crate) fn file_of(unit: &str) -> String {
 }
 
 /// Whether systemd reads a file only at `daemon-reload`.
-pub(crate) fn is_unit_file(path: &str) -> bool {
+pub fn is_unit_file(path: &str) -> bool {
     UNIT_ROOTS.iter().any(|above| path.strip_prefix(above).is_some_and(|rest| rest.starts_with("/systemd/system/")))
 }
 

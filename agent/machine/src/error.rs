@@ -5,10 +5,10 @@ use std::path::Path;
 
 use agent_core::work::commands::TRY_AGAIN_STATUS;
 
-pub(crate) type Result<T = ()> = std::result::Result<T, Error>;
+pub type Result<T = ()> = std::result::Result<T, Error>;
 
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Error {
+pub enum Error {
     #[error("there is no such step; `eccfg recipes NAME` shows those of a recipe")]
     Usage,
     #[error("cannot start {program}")]
@@ -28,18 +28,18 @@ pub(crate) enum Error {
 }
 
 impl Error {
-    pub(crate) fn file(action: &'static str, path: &Path, source: io::Error) -> Error {
+    pub fn file(action: &'static str, path: &Path, source: io::Error) -> Error {
         Error::File { action, path: path.display().to_string(), source }
     }
 
-    pub(crate) fn silent(address: impl std::fmt::Display, source: io::Error) -> Error {
+    pub fn silent(address: impl std::fmt::Display, source: io::Error) -> Error {
         // That is how a socket reports its timeout.
         let source = if source.kind() == io::ErrorKind::WouldBlock { io::ErrorKind::TimedOut.into() } else { source };
         Error::Silent { address: address.to_string(), source }
     }
 
     /// The exit status, as a shell would have it.
-    pub(crate) fn status(&self) -> u8 {
+    pub fn status(&self) -> u8 {
         match self {
             Error::Usage => 2,
             Error::Start { source, .. } if source.kind() == io::ErrorKind::NotFound => 127,
@@ -49,12 +49,12 @@ impl Error {
     }
 }
 
-pub(crate) fn fail<T>(why: impl Into<String>) -> Result<T> {
+pub fn fail<T>(why: impl Into<String>) -> Result<T> {
     Err(Error::Service(why.into()))
 }
 
 /// Fails with these messages, if there are any.
-pub(crate) fn fail_on(messages: impl IntoIterator<Item = impl Into<String>>) -> Result {
+pub fn fail_on(messages: impl IntoIterator<Item = impl Into<String>>) -> Result {
     let messages: Vec<String> = messages.into_iter().map(Into::into).collect();
     if messages.is_empty() { Ok(()) } else { fail(messages.join("\n")) }
 }

@@ -9,7 +9,7 @@ const LINES: usize = 15;
 
 /// Returns the last lines that a unit has logged since an uptime, below a heading. Empty if there are none.
 /// The caller masks secrets.
-pub(crate) fn last_lines(unit: &str, since: Duration) -> String {
+pub fn last_lines(unit: &str, since: Duration) -> String {
     let text = complete(unit, since);
     let lines: Vec<&str> = text.lines().filter(|line| !is_podman_routine(line)).collect();
     if lines.is_empty() {
@@ -19,12 +19,12 @@ pub(crate) fn last_lines(unit: &str, since: Duration) -> String {
 }
 
 /// Returns what the processes of a unit have logged since an uptime, without systemd's lines about the unit.
-pub(crate) fn own_lines(unit: &str, since: Duration) -> String {
+pub fn own_lines(unit: &str, since: Duration) -> String {
     journal_matching(&format!("_SYSTEMD_UNIT={unit}"), since)
 }
 
 /// Returns what units have logged since an uptime, with the lines that journald had not read yet.
-pub(super) fn complete(units: &str, since: Duration) -> String {
+pub fn complete(units: &str, since: Duration) -> String {
     let _ = run(&["timeout", "3", "journalctl", "--sync"]);
     journal(units, since)
 }

@@ -32,7 +32,7 @@ impl Pattern {
 }
 
 /// Hides this value from now on.
-pub(crate) fn add(value: &[u8]) {
+pub fn add(value: &[u8]) {
     let mut patterns = locked(&PATTERNS);
     for part in telling_parts(value) {
         patterns.extend(part.windows(WINDOW.min(part.len())).map(Pattern::new));
@@ -40,7 +40,7 @@ pub(crate) fn add(value: &[u8]) {
 }
 
 /// The parts by which a value is recognised: lines of a text, and any other value as a whole. None is empty.
-pub(crate) fn telling_parts(value: &[u8]) -> Vec<&[u8]> {
+pub fn telling_parts(value: &[u8]) -> Vec<&[u8]> {
     match std::str::from_utf8(value) {
         Ok(text) => telling_lines(text).map(str::as_bytes).collect(),
         Err(_) => vec![value],
@@ -56,7 +56,7 @@ fn telling_lines(text: &str) -> impl Iterator<Item = &str> {
 
 /// The output without secrets. If it `is_cut`, its beginning is dropped too: the end of a value may stand there, too
 /// short to be recognised.
-pub(crate) fn apply(output: &[u8], is_cut: bool) -> Vec<u8> {
+pub fn apply(output: &[u8], is_cut: bool) -> Vec<u8> {
     let patterns = locked(&PATTERNS);
     if patterns.is_empty() {
         return output.to_vec();

@@ -8,10 +8,10 @@ use tokio::net::unix::pipe;
 use crate::transcript::Transcript;
 
 /// How much of a command's output is kept: some hundred lines, small enough to be part of every report.
-pub(crate) const OUTPUT_LIMIT_BYTES: usize = 16 * 1024;
+pub const OUTPUT_LIMIT_BYTES: usize = 16 * 1024;
 
 /// Returns what a report shows of a command's output: its end, without secrets.
-pub(crate) fn shown_output(output: &[u8]) -> String {
+pub fn shown_output(output: &[u8]) -> String {
     let mut tail = Tail::default();
     tail.push(output);
     tail.into_text()
@@ -19,7 +19,7 @@ pub(crate) fn shown_output(output: &[u8]) -> String {
 
 /// The last [`OUTPUT_LIMIT_BYTES`] of the output.
 #[derive(Default)]
-pub(crate) struct Tail {
+pub struct Tail {
     bytes: VecDeque<u8>,
     cut: bool,
     /// Gets all that is read.
@@ -27,12 +27,12 @@ pub(crate) struct Tail {
 }
 
 impl Tail {
-    pub(crate) fn copying_to(transcript: Transcript) -> Self {
+    pub fn copying_to(transcript: Transcript) -> Self {
         Self { copy: Some(transcript), ..Self::default() }
     }
 
     /// Reads what is available now; false at the end of the pipe.
-    pub(crate) fn read(&mut self, output: &pipe::Receiver) -> bool {
+    pub fn read(&mut self, output: &pipe::Receiver) -> bool {
         let mut buffer = [0; 8 * 1024];
         match output.try_read(&mut buffer) {
             Ok(0) => false,
@@ -46,7 +46,7 @@ impl Tail {
 
     /// Reads what is buffered in the pipe; true if no process can write more. The number of reads is bounded, because a
     /// daemon may go on writing.
-    pub(crate) fn drain(&mut self, output: &pipe::Receiver) -> bool {
+    pub fn drain(&mut self, output: &pipe::Receiver) -> bool {
         let mut buffer = [0; OUTPUT_LIMIT_BYTES];
         for _ in 0..8 {
             // Directly: the runtime may not have noticed yet that the pipe is readable.
@@ -70,14 +70,14 @@ impl Tail {
         }
     }
 
-    pub(crate) fn note(&mut self, text: &str) {
+    pub fn note(&mut self, text: &str) {
         if self.bytes.back().is_some_and(|last| *last != b'\n') {
             self.bytes.push_back(b'\n');
         }
         self.bytes.extend(text.as_bytes());
     }
 
-    pub(crate) fn into_text(mut self) -> String {
+    pub fn into_text(mut self) -> String {
         let masked = crate::mask::apply(self.bytes.make_contiguous(), self.cut);
         let text = String::from_utf8_lossy(&masked).trim_end().to_owned();
         if self.cut { format!("[…]\n{text}") } else { text }

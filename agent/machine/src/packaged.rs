@@ -13,7 +13,7 @@ const UCF_DIGESTS: &str = "/var/lib/ucf/hashfile";
 const PATHS_AT_ONCE: usize = 500;
 
 /// Returns those of these paths that have their package's content.
-pub(crate) fn unchanged(paths: &[&str]) -> BTreeSet<String> {
+pub fn unchanged(paths: &[&str]) -> BTreeSet<String> {
     let mut unchanged = BTreeSet::new();
     for some in paths.chunks(PATHS_AT_ONCE) {
         let of_rpm = output(&["rpm", "--query", "--queryformat", "[%{FILEDIGESTS} %{FILENAMES}\n]", "--file"], some);

@@ -5,33 +5,33 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, UNIX_EPOCH};
 
 use super::processes::time_at;
-use crate::recipe_steps::error::{Error, Result, fail};
+use crate::error::{Error, Result, fail};
 
-pub(crate) struct Output {
-    pub(crate) is_success: bool,
-    pub(crate) stdout: String,
-    pub(crate) stderr: String,
+pub struct Output {
+    pub is_success: bool,
+    pub stdout: String,
+    pub stderr: String,
 }
 
 /// Adds lines to the step's report.
-pub(crate) fn print(text: &str) {
+pub fn print(text: &str) {
     if !text.trim().is_empty() {
         let _ = writeln!(io::stderr(), "{}", text.trim_end());
     }
 }
 
 /// Runs a program, which may fail.
-pub(crate) fn attempt(argv: &[&str]) -> Result<Output> {
+pub fn attempt(argv: &[&str]) -> Result<Output> {
     collect(argv, command(argv))
 }
 
 /// Runs a program. If it fails, its messages are the error.
-pub(crate) fn run(argv: &[&str]) -> Result<Output> {
+pub fn run(argv: &[&str]) -> Result<Output> {
     succeeded(argv, attempt(argv)?)
 }
 
 /// The same with this standard input.
-pub(crate) fn run_with_input(argv: &[&str], input: &str) -> Result<Output> {
+pub fn run_with_input(argv: &[&str], input: &str) -> Result<Output> {
     let cannot_write = |error| Error::file("write to", &std::env::temp_dir(), error);
     let mut file = tempfile::tempfile().map_err(cannot_write)?;
     file.write_all(input.as_bytes()).and_then(|()| file.rewind()).map_err(cannot_write)?;
@@ -41,7 +41,7 @@ pub(crate) fn run_with_input(argv: &[&str], input: &str) -> Result<Output> {
 }
 
 /// Runs a program that prints its messages only to a terminal, and returns them.
-pub(crate) fn run_on_terminal(argv: &[&str]) -> Result<String> {
+pub fn run_on_terminal(argv: &[&str]) -> Result<String> {
     let Ok(terminal) = nix::pty::openpty(None, None) else { return Ok(run(argv)?.stderr) };
     let cannot_start = |source: io::Error| Error::Start { program: argv[0].to_owned(), source };
     let mut child = command(argv).stderr(terminal.slave).spawn().map_err(cannot_start)?;
@@ -52,24 +52,8 @@ pub(crate) fn run_on_terminal(argv: &[&str]) -> Result<String> {
     if child.wait().map_err(cannot_start)?.success() { Ok(messages) } else { failed(argv, &messages) }
 }
 
-/// Does nothing without units.
-pub(crate) fn systemctl(verb: &[&str], units: &[String]) -> Result {
-    let mut argv = vec!["systemctl"];
-    argv.extend_from_slice(verb);
-    argv.push("--");
-    argv.extend(units.iter().map(String::as_str));
-    if units.is_empty() {
-        return Ok(());
-    }
-    run(&argv)?;
-    if let Some(done) = verb.first().copied().and_then(ec_wire::actions::Verb::of_systemctl) {
-        print(&done.marked());
-    }
-    Ok(())
-}
-
 /// What the units that match a pattern have logged since an uptime.
-pub(crate) fn journal(units: &str, since: Duration) -> String {
+pub fn journal(units: &str, since: Duration) -> String {
     journal_matching(&format!("--unit={units}"), since)
 }
 
@@ -82,7 +66,7 @@ pub(super) fn journal_matching(selection: &str, since: Duration) -> String {
 }
 
 /// Prints why a daemon has given up. Its other lines stay on the machine, because they name its clients.
-pub(crate) fn print_fatal_messages(units: &str, since: Duration) {
+pub fn print_fatal_messages(units: &str, since: Duration) {
     let is_fatal = |line: &&str| ["fatal:", "Fatal:", "fatal error:", "[ALERT]"].iter().any(|mark| line.contains(mark));
     journal(units, since).lines().filter(is_fatal).take(3).for_each(print);
 }

@@ -1,36 +1,49 @@
 //! Where processes listen. So a probe needs no setting for the service's ports, and never reaches another program.
 
 use std::collections::BTreeSet;
+use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
 
 use ec_daemon::os::sockets::{tcp_listeners, udp_listeners};
 
 use super::processes::{self, Process};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Listener {
-    pub(crate) address: SocketAddr,
+pub struct Listener {
+    pub address: SocketAddr,
     /// Clients wait to be accepted.
-    pub(crate) has_backlog: bool,
+    pub has_backlog: bool,
 }
 
 /// Only root sees the sockets of other users' processes.
-pub(crate) fn are_visible() -> bool {
+pub fn are_visible() -> bool {
     nix::unistd::geteuid().is_root()
 }
 
 /// Those on the loopback interface first, then by port.
-pub(crate) fn tcp(processes: &[Process]) -> Vec<Listener> {
+pub fn tcp(processes: &[Process]) -> Vec<Listener> {
     owned(tcp_listeners().map(|socket| (socket.inode, Listener::new(socket.local_address, socket.rx_queue))), processes)
 }
 
 /// The TCP ports on which these units listen.
-pub(crate) fn ports_of_units(units: &[String]) -> BTreeSet<u16> {
+pub fn ports_of_units(units: &[String]) -> BTreeSet<u16> {
     tcp(&processes::of_units(units)).iter().map(|listener| listener.address.port()).collect()
 }
 
-pub(crate) fn udp(processes: &[Process]) -> Vec<Listener> {
+pub fn udp(processes: &[Process]) -> Vec<Listener> {
     owned(udp_listeners().map(|socket| (socket.inode, Listener::new(socket.local_address, socket.rx_queue))), processes)
+}
+
+/// The paths of all Unix sockets. procfs would cut a path at a blank.
+pub fn unix_paths() -> io::Result<Vec<String>> {
+    let table = std::fs::read_to_string("/proc/self/net/unix")?;
+    // No field before the path has a slash.
+    Ok(table.lines().filter_map(|line| line.find('/').map(|at| line[at..].to_owned())).collect())
+}
+
+pub fn has_ipv6() -> bool {
+    Path::new("/proc/net/tcp6").exists()
 }
 
 /// Selects the listeners whose inode one of the processes has open.
@@ -49,7 +62,7 @@ fn owned(listeners: impl Iterator<Item = (u64, Listener)>, processes: &[Process]
 }
 
 /// The addresses of this machine's interfaces.
-pub(crate) fn own_addresses() -> Vec<IpAddr> {
+pub fn own_addresses() -> Vec<IpAddr> {
     let mut found = Vec::new();
     for address in nix::ifaddrs::getifaddrs().into_iter().flatten().filter_map(|interface| interface.address) {
         found.extend(address.as_sockaddr_in().map(|address| IpAddr::V4(address.ip())));
@@ -64,7 +77,7 @@ impl Listener {
     }
 
     /// Where to connect. `None` for a virtual address that another machine has now.
-    pub(crate) fn reachable(&self) -> Option<SocketAddr> {
+    pub fn reachable(&self) -> Option<SocketAddr> {
         let host = match self.address.ip() {
             IpAddr::V4(host) if host.is_unspecified() => IpAddr::V4(std::net::Ipv4Addr::LOCALHOST),
             IpAddr::V6(host) if host.is_unspecified() => IpAddr::V6(std::net::Ipv6Addr::LOCALHOST),

@@ -4,28 +4,24 @@
 //! has stopped. An update shall do neither: a unit that was stopped, disabled or masked stays so, and one that
 //! has failed is started, because the update may be its repair. A unit that waits for its socket is started too:
 //! otherwise its next client would be the first to try the new files. So the state of the units is read first, and
-//! the command is adapted to it. The same holds for the [reload of a recipe](crate::recipe_steps) that names units.
+//! the command is adapted to it. The same holds for the reload of a recipe that names units.
 //!
 //! Every other command runs as it is written: one that does not begin with `systemctl`, one with options that
 //! this module does not know, and all of them where systemd does not answer.
 
+pub mod states;
 mod wrappers;
 
-use std::path::Path;
-use std::process::Stdio;
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 use agent_core::work::commands::Past;
-use config_plan::reload::UnitReload;
+use config_documents::reload::UnitReload;
 use ec_wire::{ServiceHealth, ServiceState};
 
-use crate::os;
-use crate::stop::Stop;
 use crate::unit::Unit;
+use crate::{has_systemd, systemctl};
 
-/// systemd answers from memory, in some milliseconds. During a boot or a `daemon-reload` it can take many seconds.
-const TIMEOUT: Duration = Duration::from_secs(60);
 /// An answer after this time is slow.
 const PROMPT: Duration = Duration::from_secs(3);
 /// Added to the properties of a unit that does not run while one of its sockets listens.
@@ -33,206 +29,147 @@ const WAITS_FOR_SOCKET: &str = "WaitsForSocket";
 
 /// What to run instead of a `reload` for the present state of its units.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Adapted {
+pub struct Adapted {
     /// Clears the failures of the units that are started: after too many of them systemd refuses a start.
     /// Or lets a recipe build the files of units that stay stopped. Its own failure does not matter.
-    pub(crate) prepare: Option<Vec<String>>,
+    pub prepare: Option<Vec<String>>,
     /// In order.
-    pub(crate) commands: Vec<Vec<String>>,
+    pub commands: Vec<Vec<String>>,
     /// Which units are left alone and why, for people.
-    pub(crate) left_alone: Vec<String>,
+    pub left_alone: Vec<String>,
     /// The units that the commands name, if they are known.
-    pub(crate) acted_on: Option<UnitCommand>,
+    pub acted_on: Option<UnitReload>,
     /// None of these units runs, so the commands start them.
-    pub(crate) starts_all: bool,
+    pub starts_all: bool,
 }
 
-/// Adapts `reload` to the state of its units.
-pub(crate) async fn adapt(reload: &[String], past: Past) -> Adapted {
-    let as_written = || Adapted { commands: vec![reload.to_vec()], ..Adapted::default() };
-    let Some(command) = UnitCommand::parse(reload) else { return as_written() };
-    let Some(mut units) = command.show().await else { return as_written() };
+/// Adapts a command to the state of its units. `None` where systemd does not answer.
+pub async fn adapt(command: &UnitReload, past: Past) -> Option<Adapted> {
+    let mut units = show(command).await?;
     for unit in &mut units {
-        if command.waits_for_socket(unit).await {
+        if waits_for_socket(command, unit).await {
             unit.0.insert(WAITS_FOR_SOCKET.to_owned(), String::new());
         }
     }
-    command.adapt(&units, past)
+    Some(adapted_to(command, &units, past))
 }
 
 /// True while the machine shuts down, which stops services before, after or with the agent.
-pub(crate) async fn is_stopping() -> bool {
+pub async fn is_stopping() -> bool {
     is_in_state("stopping").await
 }
 
 /// True while the machine boots, so that a service may not have had its turn. A job that hangs keeps systemd in that state for
 /// ever, so it counts only for five minutes from the first question.
-pub(crate) async fn is_booting() -> bool {
+pub async fn is_booting() -> bool {
     static UNTIL: LazyLock<Instant> = LazyLock::new(|| Instant::now() + Duration::from_secs(300));
     Instant::now() < *UNTIL && is_in_state("starting").await
 }
 
 async fn is_in_state(expected: &str) -> bool {
-    let argv = ["systemctl", "is-system-running"].map(str::to_owned);
-    os::has_systemd() && output(&argv).await.is_some_and(|state| state == expected)
-}
-
-/// Whether the agent or the machine stops, so that a failure says nothing about a service.
-pub(crate) async fn is_interrupted(stop: &Stop) -> bool {
-    stop.is_imminent().await || is_stopping().await
+    let argv = systemctl::command_line(&["is-system-running"], &[]);
+    has_systemd() && systemctl::answer(&argv).await.is_some_and(|state| state == expected)
 }
 
 /// Whether systemd is the service manager, and does not answer promptly.
-pub(crate) async fn is_slow() -> bool {
-    let argv = ["systemctl", "show", "--property=Version"].map(str::to_owned);
-    os::has_systemd() && tokio::time::timeout(PROMPT, output(&argv)).await.is_err()
+pub async fn is_slow() -> bool {
+    let argv = systemctl::command_line(&["show", "--property=Version"], &[]);
+    has_systemd() && tokio::time::timeout(PROMPT, systemctl::answer(&argv)).await.is_err()
 }
 
-/// The output of a command that answers; its status is ignored, because `is-system-running` fails for most
-/// states. `None` if there is no output.
-async fn output(argv: &[String]) -> Option<String> {
-    let (program, arguments) = argv.split_first()?;
-    let mut command = tokio::process::Command::new(program);
-    command.args(arguments).stdin(Stdio::null()).stderr(Stdio::null()).kill_on_drop(true);
-    let output = tokio::time::timeout(TIMEOUT, command.output()).await.ok()?.ok()?;
-    Some(String::from_utf8_lossy(&output.stdout).trim().to_owned()).filter(|text| !text.is_empty())
+/// The state of the command's unit that is doing worst. `None` if systemd does not answer, or no unit has to run.
+pub async fn condition(command: &UnitReload) -> Option<ServiceState> {
+    let mut units = show(command).await?;
+    for unit in units.iter_mut().filter(|unit| unit.get("ActiveState") != "active") {
+        if !is_any_active(command, unit.list("TriggeredBy")).await {
+            unit.0.remove("TriggeredBy");
+        }
+    }
+    let states = command.units.iter().zip(&units).filter_map(|(name, unit)| unit.condition(name));
+    states.min_by_key(|found| (!found.unit_down, found.state == ServiceHealth::Healthy))
 }
 
-/// `systemctl [OPTION]… VERB UNIT…`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct UnitCommand {
-    /// `systemctl`, perhaps after `sudo`, with the options.
-    program: Vec<String>,
-    /// `eccfg recipe-step RECIPE`, if that reloads and starts the units in the place of `systemctl`.
-    recipe: Option<Vec<String>>,
-    verb: String,
-    pub(crate) units: Vec<String>,
+/// The present state of each unit of a command. `None` where systemd does not answer.
+pub async fn show(command: &UnitReload) -> Option<Vec<Unit>> {
+    let mut units = show_own(command, &command.units).await?;
+    for unit in &mut units {
+        wrappers::unwrap_unit(command, unit).await;
+    }
+    Some(units)
 }
 
-impl UnitCommand {
-    fn parse(argv: &[String]) -> Option<UnitCommand> {
-        let UnitReload { program, recipe, verb, units } = UnitReload::parse(argv)?;
-        Some(UnitCommand { program, recipe, verb, units })
-    }
+/// Names a member of one of these units that has failed. The start of a wrapper succeeds all the same.
+pub async fn failed_member(command: &UnitReload) -> Option<String> {
+    let has_failed = |unit: &Unit| unit.has_failed() || unit.get("SubState").starts_with("auto-restart");
+    let units = show(command).await?;
+    let failed = units.iter().find(|unit| !unit.get(wrappers::MEMBER).is_empty() && has_failed(unit))?;
+    Some(failed.get(wrappers::MEMBER).to_owned())
+}
 
-    /// The units of a `reload`, to read their state again and again.
-    pub(crate) fn for_watching(reload: &[String]) -> Option<UnitCommand> {
-        let mut command = Self::parse(reload)?;
-        // Every user may read the state, and sudo would log each call.
-        let systemctl = command.program.iter().position(|word| Path::new(word).ends_with("systemctl"))?;
-        command.program.drain(..systemctl);
-        Some(command)
-    }
+/// The same, if another member runs.
+pub async fn failed_beside_running(command: &UnitReload) -> Option<String> {
+    show(command).await?.iter().find(|unit| unit.0.contains_key(wrappers::HAS_RUNNING))?;
+    failed_member(command).await
+}
 
-    /// `None` without any.
-    pub(crate) fn of_units(units: &[String]) -> Option<UnitCommand> {
-        Self::parse(&[["systemctl", "reload"].map(str::to_owned).as_slice(), units].concat())
-    }
+async fn waits_for_socket(command: &UnitReload, unit: &Unit) -> bool {
+    let mut sockets = unit.list("TriggeredBy");
+    sockets.retain(|name| name.ends_with(".socket"));
+    unit.get("ActiveState") != "active" && is_any_active(command, sockets).await
+}
 
-    /// Returns the same command for some of its units. `None` without any.
-    pub(crate) fn only(self, units: Vec<String>) -> Option<UnitCommand> {
-        (!units.is_empty()).then_some(UnitCommand { units, ..self })
-    }
+/// Whether one of these sockets or timers can start its service.
+async fn is_any_active(command: &UnitReload, names: Vec<String>) -> bool {
+    let Some(triggers) = command.only(names) else { return false };
+    show(&triggers).await.iter().flatten().any(|unit| unit.get("ActiveState") == "active")
+}
 
-    /// The state of the unit that is doing worst. `None` if systemd does not answer, or no unit has to run.
-    pub(crate) async fn condition(&self) -> Option<ServiceState> {
-        let mut units = self.show().await?;
-        for unit in units.iter_mut().filter(|unit| unit.get("ActiveState") != "active") {
-            if !self.is_any_active(unit.get("TriggeredBy")).await {
-                unit.0.remove("TriggeredBy");
+/// Asks the service manager that the command addresses.
+async fn show_own(command: &UnitReload, names: &[String]) -> Option<Vec<Unit>> {
+    let mut show = with_verb(&command.program, "show", names);
+    show.push(format!("--property={}", PROPERTIES.join(",")));
+    let units: Vec<Unit> = systemctl::answer(&show).await?.split("\n\n").map(Unit::parse).collect();
+    (units.len() == names.len()).then_some(units)
+}
+
+fn with_verb(program: &[String], verb: &str, units: &[String]) -> Vec<String> {
+    [program, &[verb.to_owned()], units].concat()
+}
+
+fn adapted_to(command: &UnitReload, units: &[Unit], past: Past) -> Adapted {
+    let loader = command.recipe.as_ref().unwrap_or(&command.program);
+    let mut plan = Adapted::default();
+    let (mut as_written, mut started) = (Vec::new(), Vec::new());
+    for (name, unit) in command.units.iter().zip(units) {
+        match unit.action(past) {
+            Action::AsWritten => as_written.push(name.clone()),
+            Action::Start => started.push(name.clone()),
+            Action::LeaveAlone(state) => {
+                // A timer or a stopped socket of the unit is not the agent's business either.
+                let future = match unit.get("TriggeredBy") {
+                    trigger if !trigger.is_empty() && state == ChosenState::Stopped => {
+                        format!(", and {trigger} may start it")
+                    }
+                    _ => " and stays so".to_owned(),
+                };
+                plan.left_alone.push(format!("{name} is {}{future}", state.name()));
             }
         }
-        let states = self.units.iter().zip(&units).filter_map(|(name, unit)| unit.condition(name));
-        states.min_by_key(|found| (!found.unit_down, found.state == ServiceHealth::Healthy))
     }
-
-    async fn waits_for_socket(&self, unit: &Unit) -> bool {
-        let triggers = unit.get("TriggeredBy").split_whitespace();
-        let sockets: Vec<&str> = triggers.filter(|name| name.ends_with(".socket")).collect();
-        unit.get("ActiveState") != "active" && self.is_any_active(&sockets.join(" ")).await
+    if !started.is_empty() {
+        plan.prepare = Some(with_verb(&command.program, "reset-failed", &started));
+        // Unlike `start` it does not wait for the delay of an automatic restart.
+        plan.commands.push(with_verb(loader, "restart", &started));
     }
-
-    /// Whether one of these sockets or timers can start its service.
-    async fn is_any_active(&self, names: &str) -> bool {
-        let triggers = UnitCommand { units: names.split_whitespace().map(str::to_owned).collect(), ..self.clone() };
-        !names.is_empty() && triggers.show().await.iter().flatten().any(|unit| unit.get("ActiveState") == "active")
+    if !as_written.is_empty() {
+        plan.commands.push(with_verb(loader, &command.verb, &as_written));
     }
-
-    /// The present state of each unit. `None` where systemd does not answer.
-    pub(crate) async fn show(&self) -> Option<Vec<Unit>> {
-        let mut units = self.show_own().await?;
-        for unit in &mut units {
-            self.unwrap_unit(unit).await;
-        }
-        Some(units)
+    if plan.commands.is_empty() && command.recipe.is_some() {
+        plan.prepare = Some(with_verb(loader, "build", &command.units));
     }
-
-    /// Names a member of one of these units that has failed. The start of a [wrapper](wrappers) succeeds all the same.
-    pub(crate) async fn failed_member(&self) -> Option<String> {
-        let has_failed = |unit: &Unit| unit.has_failed() || unit.get("SubState").starts_with("auto-restart");
-        let units = self.show().await?;
-        let failed = units.iter().find(|unit| !unit.get(wrappers::MEMBER).is_empty() && has_failed(unit))?;
-        Some(failed.get(wrappers::MEMBER).to_owned())
-    }
-
-    /// The same, if another member runs.
-    pub(crate) async fn failed_beside_running(&self) -> Option<String> {
-        self.show().await?.iter().find(|unit| unit.0.contains_key(wrappers::HAS_RUNNING))?;
-        self.failed_member().await
-    }
-
-    async fn show_own(&self) -> Option<Vec<Unit>> {
-        let mut show = self.with_verb("show", &self.units);
-        show.push(format!("--property={}", PROPERTIES.join(",")));
-        let units: Vec<Unit> = output(&show).await?.split("\n\n").map(Unit::parse).collect();
-        (units.len() == self.units.len()).then_some(units)
-    }
-
-    fn with_verb(&self, verb: &str, units: &[String]) -> Vec<String> {
-        self.program.iter().cloned().chain([verb.to_owned()]).chain(units.iter().cloned()).collect()
-    }
-
-    /// The command that makes these units load their files.
-    fn loading(&self, verb: &str, units: &[String]) -> Vec<String> {
-        let program = self.recipe.as_ref().unwrap_or(&self.program).clone();
-        UnitCommand { program, ..self.clone() }.with_verb(verb, units)
-    }
-
-    fn adapt(&self, units: &[Unit], past: Past) -> Adapted {
-        let mut plan = Adapted::default();
-        let (mut as_written, mut started) = (Vec::new(), Vec::new());
-        for (name, unit) in self.units.iter().zip(units) {
-            match unit.action(past) {
-                Action::AsWritten => as_written.push(name.clone()),
-                Action::Start => started.push(name.clone()),
-                Action::LeaveAlone(state) => {
-                    // A timer or a stopped socket of the unit is not the agent's business either.
-                    let future = match unit.get("TriggeredBy") {
-                        trigger if !trigger.is_empty() && state == ChosenState::Stopped => {
-                            format!(", and {trigger} may start it")
-                        }
-                        _ => " and stays so".to_owned(),
-                    };
-                    plan.left_alone.push(format!("{name} is {}{future}", state.name()));
-                }
-            }
-        }
-        if !started.is_empty() {
-            plan.prepare = Some(self.with_verb("reset-failed", &started));
-            // Unlike `start` it does not wait for the delay of an automatic restart.
-            plan.commands.push(self.loading("restart", &started));
-        }
-        if !as_written.is_empty() {
-            plan.commands.push(self.loading(&self.verb, &as_written));
-        }
-        if plan.commands.is_empty() && self.recipe.is_some() {
-            plan.prepare = Some(self.loading("build", &self.units));
-        }
-        plan.starts_all = as_written.is_empty() && !started.is_empty();
-        let units = [started, as_written].concat();
-        plan.acted_on = (!units.is_empty()).then(|| UnitCommand { units, ..self.clone() });
-        plan
-    }
+    plan.starts_all = as_written.is_empty() && !started.is_empty();
+    plan.acted_on = command.only([started, as_written].concat());
+    plan
 }
 
 /// What is read of each unit.
@@ -383,8 +320,9 @@ mod tests {
 
     #[test]
     fn only_plain_systemctl_commands_are_adapted() {
-        let parse =
-            |line: &str| UnitCommand::parse(&argv(line)).map(|command| command.with_verb("show", &command.units));
+        let parse = |line: &str| {
+            UnitReload::parse(&argv(line)).map(|command| with_verb(&command.program, "show", &command.units))
+        };
         assert_eq!(parse("systemctl reload nginx"), Some(argv("systemctl show nginx")));
         assert_eq!(
             parse("sudo -n /bin/systemctl restart --user a b.service"),

@@ -10,7 +10,7 @@ const DIRECTORY: &str = "/etc/tmpfiles.d";
 const HEADER: &str = "# Written by the agent of eccluster, from `directories` in services.toml.\n";
 
 /// Returns the file for the directories of a service that a reboot removes. `None` without any.
-pub(crate) fn text_for(directories: &[Directory]) -> Option<String> {
+pub fn text_for(directories: &[Directory]) -> Option<String> {
     let mut lines = String::new();
     for directory in directories {
         // The format cannot express such a path, so only the agent makes it.
@@ -22,7 +22,7 @@ pub(crate) fn text_for(directories: &[Directory]) -> Option<String> {
     (!lines.is_empty()).then(|| format!("{HEADER}{lines}"))
 }
 
-pub(crate) fn write(service: &str, text: &str) -> Result<(), FileError> {
+pub fn write(service: &str, text: &str) -> Result<(), FileError> {
     let path = path_of(service);
     if std::fs::read_to_string(&path).is_ok_and(|present| present == text) {
         return Ok(());
@@ -31,7 +31,7 @@ pub(crate) fn write(service: &str, text: &str) -> Result<(), FileError> {
     files::write_atomic(&path, text.as_bytes(), 0o644)
 }
 
-pub(crate) fn remove(service: &str) -> Result<(), FileError> {
+pub fn remove(service: &str) -> Result<(), FileError> {
     let path = path_of(service);
     if path.exists() { files::remove(&path) } else { Ok(()) }
 }

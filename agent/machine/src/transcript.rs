@@ -15,7 +15,7 @@ const CUT_NOTE: &str = "[the rest of the output is left out]\n";
 
 /// Cheap to clone.
 #[derive(Clone, Default)]
-pub(crate) struct Transcript {
+pub struct Transcript {
     state: Arc<Mutex<State>>,
     grown: Arc<Notify>,
 }
@@ -32,7 +32,7 @@ struct State {
 
 impl Transcript {
     /// Adds what a command has printed.
-    pub(crate) fn push(&self, bytes: &[u8]) {
+    pub fn push(&self, bytes: &[u8]) {
         let mut state = locked(&self.state);
         if state.is_cut {
             return;
@@ -53,7 +53,7 @@ impl Transcript {
     }
 
     /// Ends the last line of a command.
-    pub(crate) fn end_line(&self) {
+    pub fn end_line(&self) {
         let is_open = !locked(&self.state).open_line.is_empty();
         if is_open {
             self.push(b"\n");
@@ -61,18 +61,18 @@ impl Transcript {
     }
 
     /// Adds lines of the agent's own.
-    pub(crate) fn say(&self, text: &str) {
+    pub fn say(&self, text: &str) {
         self.push(text.as_bytes());
         self.end_line();
     }
 
     /// Waits until there may be new lines.
-    pub(crate) async fn grown(&self) {
+    pub async fn grown(&self) {
         self.grown.notified().await;
     }
 
     /// Returns the lines since the last call.
-    pub(crate) fn take(&self) -> String {
+    pub fn take(&self) -> String {
         std::mem::take(&mut locked(&self.state).unsent)
     }
 }

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 /// The properties of a unit.
-pub(crate) struct Unit(pub(crate) BTreeMap<String, String>);
+pub struct Unit(pub BTreeMap<String, String>);
 
 impl Unit {
-    pub(crate) fn parse(text: &str) -> Unit {
+    pub fn parse(text: &str) -> Unit {
         let mut properties: BTreeMap<String, String> = BTreeMap::new();
         for (name, value) in text.lines().filter_map(|line| line.split_once('=')) {
             let value = match properties.get(name) {
@@ -19,16 +19,21 @@ impl Unit {
         Unit(properties)
     }
 
-    pub(crate) fn get(&self, name: &str) -> &str {
+    pub fn get(&self, name: &str) -> &str {
         self.0.get(name).map_or("", String::as_str)
     }
 
-    pub(crate) fn is_oneshot(&self) -> bool {
+    /// The words of a property that lists units.
+    pub fn list(&self, name: &str) -> Vec<String> {
+        self.get(name).split_whitespace().map(str::to_owned).collect()
+    }
+
+    pub fn is_oneshot(&self) -> bool {
         self.get("Type") == "oneshot" && self.get("RemainAfterExit") != "yes"
     }
 
     /// True for a target, and for a service that runs no program of its own.
-    pub(crate) fn is_active_wrapper(&self) -> bool {
+    pub fn is_active_wrapper(&self) -> bool {
         let runs_true =
             self.get("ExecStart").split(';').next().is_some_and(|path| path.trim_end().ends_with("/bin/true"));
         let does_nothing = self.get("Type") == "oneshot" && (runs_true || self.get("ExecStart").is_empty());
@@ -36,12 +41,12 @@ impl Unit {
     }
 
     /// True if it has ended with an error, and not because it was stopped.
-    pub(crate) fn has_failed(&self) -> bool {
+    pub fn has_failed(&self) -> bool {
         self.get("ActiveState") == "failed" && !self.ended_by_stop()
     }
 
     /// True while a service starts, stops or waits for its next start.
-    pub(crate) fn is_changing(&self) -> bool {
+    pub fn is_changing(&self) -> bool {
         matches!(self.get("ActiveState"), "activating" | "deactivating") && !self.is_oneshot()
     }
 

@@ -8,6 +8,10 @@ use std::process::{ExitStatus, Stdio};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use agent_core::work::node::Expected;
+use agent_machine::former_units::FormerUnits;
+use agent_machine::output::shown_output;
+use agent_machine::{has_systemd, packages, perform, processes, program, systemctl};
 use config_documents::schema::prerequisites::Package;
 use config_documents::services::MaintenanceCommand;
 use ec_daemon::control::{Router, programs};
@@ -22,12 +26,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::drift::Expectations;
-use crate::os::former_units::FormerUnits;
-use crate::os::{self, packages};
-use crate::output::shown_output;
-use crate::recipe_steps::run_program;
 use crate::services::health::Prober;
-use agent_core::work::node::Expected;
 
 /// In the data directory. Beside the record and the script it has the script's `pid`, `output` and `status`,
 /// and the `errors` of its start.
@@ -117,7 +116,7 @@ impl Machine {
     }
 
     async fn reboot(self, boot: String) -> Result<Value, Failure> {
-        if !self.expected()?.is_managed || !os::has_systemd() {
+        if !self.expected()?.is_managed || !has_systemd() {
             return Err(Failure::new("only a managed machine with systemd is rebooted"));
         }
         let last = blocking(move || locked(&self.runs).last()).await.map_err(|error| Failure::of(&error))?;
@@ -129,7 +128,7 @@ impl Machine {
             tracing::info!("rebooting for a maintenance");
             tokio::spawn(async {
                 tokio::time::sleep(REBOOT_DELAY).await;
-                if let Ok(Err(error)) = blocking(|| run_program(&["systemctl", "--no-block", "reboot"])).await {
+                if let Ok(Err(error)) = blocking(|| systemctl::run(&["--no-block", "reboot"])).await {
                     tracing::error!(%error, "the machine does not reboot");
                 }
             });
@@ -143,7 +142,7 @@ impl Machine {
             return Ok(json!(prober.newly_failing().await));
         }
         let mut failing = prober.failing().await;
-        failing.extend(os::perform(move || self.units.failing()).await.map_err(|error| Failure::of(&error))?);
+        failing.extend(perform(move || self.units.failing()).await.map_err(|error| Failure::of(&error))?);
         Ok(json!(failing))
     }
 
@@ -236,8 +235,8 @@ impl Runs {
     fn launch(&self, id: &str) -> Result<(), Failure> {
         let errors = std::fs::File::create(self.0.join("errors")).map_err(|error| Failure::of(&error))?;
         let unit = format!("--unit=eccluster-maintenance-{id}");
-        let has_units = os::has_systemd() && nix::unistd::geteuid().is_root();
-        let remove_drop_in = format!("rm {FIREWALL_DROP_IN} && systemctl daemon-reload");
+        let has_units = has_systemd() && nix::unistd::geteuid().is_root();
+        let remove_drop_in = format!("rm {FIREWALL_DROP_IN} && {} daemon-reload", systemctl::PROGRAM);
         let clean_up = format!("--property=ExecStopPost=/bin/sh -c '{remove_drop_in}'");
         let mut starter = vec!["setsid", "--fork"];
         if has_units {
@@ -255,7 +254,7 @@ impl Runs {
         let status = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(errors).status();
         if starter.contains(&clean_up.as_str()) && !status.as_ref().is_ok_and(ExitStatus::success) {
             // No unit is going to remove it, and with it a start of nftables would load no rules.
-            run_program(&["sh", "-c", &remove_drop_in]).map_err(|error| Failure::of(&error))?;
+            program::run(&["sh", "-c", &remove_drop_in]).map_err(|error| Failure::of(&error))?;
         }
         self.await_start(starter[0], status.map_err(|error| Failure::of(&error))?.success())
     }
@@ -275,8 +274,7 @@ impl Runs {
 
     fn has_process(&self) -> bool {
         let Ok(pid) = self.read("pid").trim().parse::<u32>() else { return false };
-        let arguments = std::fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-        arguments.split('\0').any(|argument| Path::new(argument) == self.0.join(SCRIPT))
+        processes::arguments(pid).iter().any(|argument| Path::new(argument) == self.0.join(SCRIPT))
     }
 
     fn read(&self, name: &str) -> String {
@@ -290,13 +288,13 @@ impl Runs {
 }
 
 async fn note_units(units: FormerUnits) -> Result<(), Failure> {
-    os::perform(move || units.note()).await.map_err(|error| Failure::of(&error).code("busy"))
+    perform(move || units.note()).await.map_err(|error| Failure::of(&error).code("busy"))
 }
 
 /// An upgrade of nftables restarts its unit, whose stop removes the tables of all programs, as may its start. This
 /// takes both commands from the unit. Returns false if the unit does not run.
 fn keep_tables_loaded() -> Result<bool, Failure> {
-    if run_program(&["systemctl", "is-active", "nftables"]).is_err() {
+    if !systemctl::is_active("nftables") {
         return Ok(false);
     }
     let path = Path::new(FIREWALL_DROP_IN);
@@ -304,7 +302,7 @@ fn keep_tables_loaded() -> Result<bool, Failure> {
     files::create_dirs(directory, 0o755).map_err(|error| Failure::of(&error))?;
     files::write_atomic(path, b"[Service]\nExecStart=\nExecStart=/bin/true\nExecStop=\n", 0o644)
         .map_err(|error| Failure::of(&error))?;
-    run_program(&["systemctl", "daemon-reload"]).map_err(|error| Failure::of(&error))?;
+    systemctl::daemon_reload().map_err(|error| Failure::of(&error))?;
     Ok(true)
 }
 
@@ -314,7 +312,7 @@ fn set_held(names: &[String], is_held: bool) -> Result<(), Failure> {
     }
     let mut command: Vec<&str> = packages::manager().holding(is_held).split(' ').collect();
     command.extend(names.iter().map(String::as_str));
-    let Err(error) = run_program(&command) else { return Ok(()) };
+    let Err(error) = program::run(&command) else { return Ok(()) };
     let why = error.to_string();
     let failure = Failure::new(format!("`{}` has failed: {}", command.join(" "), why.replace('\n', "; ")));
     Err(if packages::manager().is_busy(&why) { failure.code("busy") } else { failure })

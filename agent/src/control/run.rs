@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use agent_machine::transcript::Transcript;
 use ec_daemon::control::{Parts, Router, programs};
 use ec_wire::error::Failure;
 use ec_wire::runs::RunOrder;
@@ -14,7 +15,6 @@ use tokio::sync::{mpsc, oneshot};
 use super::stopping;
 use crate::effects::driver::Driver;
 use crate::effects::runs::{Admitted, busy};
-use crate::transcript::Transcript;
 
 /// The pause after each part grows by this. The servers charge every part, so a long trickle must not make too many.
 const PAUSE_STEP: Duration = Duration::from_millis(2);

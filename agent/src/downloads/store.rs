@@ -15,13 +15,13 @@ use std::io::{self, BufWriter, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
+use agent_machine::directories;
 use config_documents::schema::downloads::Download;
 use sha2::{Digest as _, Sha256};
 
 use super::anchor::Anchor;
 use super::error::{StoreError, cannot};
 use super::manifest::{Found, Manifest};
-use crate::os::directories;
 
 /// The running release, and the two before it.
 const KEPT_RELEASES: usize = 3;

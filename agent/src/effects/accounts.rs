@@ -2,12 +2,11 @@
 
 use agent_core::Event;
 use agent_core::work::prerequisites::{AccountWork, Obstacle};
+use agent_machine::{accounts, directories, has_systemd, tmpfiles};
 use ec_wire::error::Chain;
 
-use crate::os::{self, accounts, directories, tmpfiles};
-
 pub(super) async fn perform(work: AccountWork) -> Result<Event, Obstacle> {
-    os::perform(move || {
+    agent_machine::perform(move || {
         match work {
             AccountWork::Group(name) => accounts::provide_group(&name)?,
             AccountWork::User(user) => return Ok(Event::Remarks(Vec::from_iter(accounts::provide_user(&user)?))),
@@ -23,7 +22,7 @@ pub(super) async fn perform(work: AccountWork) -> Result<Event, Obstacle> {
             }
             AccountWork::ReadPermissions(path) => return Ok(Event::Permissions(directories::permissions(&path))),
             AccountWork::SetPermissions(path, permissions) => directories::reset(&path, permissions)?,
-            AccountWork::Tmpfiles(_, _) if !os::has_systemd() => {}
+            AccountWork::Tmpfiles(_, _) if !has_systemd() => {}
             AccountWork::Tmpfiles(service, volatile) => {
                 let placed = match tmpfiles::text_for(&volatile) {
                     Some(text) => tmpfiles::write(&service, &text),

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use agent_core::Service;
 use agent_core::work::node::NodeWork;
+use agent_machine::sockets::ports_of_units;
 use config_documents::NodeConf;
 use config_documents::schema::duravip::{Check, Duravip, Probe};
 use ec_daemon::client::{ApiClient, escape};
@@ -18,7 +19,6 @@ use ec_wire::sync::blocking;
 
 use super::Effects;
 use super::stored::LedgerFiles;
-use crate::recipe_steps::ports_of_units;
 
 /// The way back must end even if no leader takes the addresses. Without a leader their lease ends anyway.
 const TIMEOUT: Duration = Duration::from_secs(30);

@@ -114,7 +114,8 @@ impl Effects {
             [&comparison.listed, &compared.installed, &compared.readers].iter().any(|set| set.contains(name))
         };
         // The proof of units reads the list of any service.
-        let has_commands = |service: &Service| service.loads() || !service.check.is_empty() || crate::os::has_systemd();
+        let has_commands =
+            |service: &Service| service.loads() || !service.check.is_empty() || agent_machine::has_systemd();
         let listed =
             comparison.plan.services().iter().filter(|service| is_listed(&service.name) && has_commands(service));
         self.list_changes(listed.map(|service| service.name.clone()).collect(), installed, &reads).await?;

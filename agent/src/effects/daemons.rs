@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 
 use agent_core::Heads;
+use agent_machine::systemctl;
+use agent_machine::systemd::states::show;
 use config_documents::services::{FILE, Metrics};
 use config_documents::{ConfError, DocumentKind, FilesError, NodeConf};
 use config_plan::daemons::{DAEMONS, Tasks};
@@ -11,7 +13,6 @@ use ec_daemon::os::node_orders::Order;
 use ec_wire::error::Chain;
 
 use super::Effects;
-use super::units::{show, systemctl};
 
 impl Effects {
     /// Returns the daemons that it has enabled.
@@ -25,7 +26,8 @@ impl Effects {
         let daemons = self.new_daemons(&base, known).unwrap_or_default();
         for (daemon, unit) in show(&daemons).await {
             // Without waiting: a unit may be ordered after the agent's own start.
-            if unit.get("LoadState") == "masked" || systemctl(&["enable", "--now", "--no-block", &daemon]).await {
+            if unit.get("LoadState") == "masked" || systemctl::change(&["enable", "--now", "--no-block", &daemon]).await
+            {
                 started.insert(daemon);
             }
         }

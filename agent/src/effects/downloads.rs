@@ -6,6 +6,7 @@ use std::time::Duration;
 use agent_core::work::downloads::{DownloadWork, Order, Provided};
 use agent_core::work::prerequisites::Obstacle;
 use agent_core::{Event, Refusal};
+use agent_machine::mask;
 use config_documents::schema::downloads::Download;
 use config_documents::secrets::Reference;
 use config_documents::{ConfError, services};
@@ -21,7 +22,6 @@ use super::driver::Servers;
 use super::error::UpdaterError;
 use crate::downloads::{self, FetchError, Progress, Purpose, Settings, State};
 use crate::install::{InstallError, cause};
-use crate::mask;
 
 /// How long one step waits for a download. Each report of its progress is a write on the servers.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);

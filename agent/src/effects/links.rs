@@ -7,9 +7,8 @@
 use std::path::Path;
 
 use agent_core::MachinePath;
-
-use super::units::{run_systemctl, show, systemctl};
-use crate::os::enabled;
+use agent_machine::systemd::states::show;
+use agent_machine::{enabled, systemctl};
 
 /// The keys that make a boot start a unit.
 const KEYS: [&str; 3] = ["WantedBy", "RequiredBy", "UpheldBy"];
@@ -29,9 +28,9 @@ pub(super) async fn relink_units(units: &[String], changed: &[MachinePath], inst
 
 /// `reenable` removes the links first, so it runs only if it is going to make new ones.
 async fn relink(unit: &str) {
-    let is_wanted = run_systemctl(&["cat", unit]).await.is_ok_and(|text| has_target(&text));
-    if is_wanted && systemctl(&["enable", "--no-reload", unit]).await {
-        systemctl(&["reenable", unit]).await;
+    let is_wanted = systemctl::request(&["cat", unit]).await.is_ok_and(|text| has_target(&text));
+    if is_wanted && systemctl::change(&["enable", "--no-reload", unit]).await {
+        systemctl::change(&["reenable", unit]).await;
     }
 }
 

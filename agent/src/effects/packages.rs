@@ -9,22 +9,23 @@ use agent_core::work::prerequisites::{
 };
 use agent_core::work::units::UnitState;
 use agent_core::{Event, Installation};
+use agent_machine::enabled;
+use agent_machine::packages::{self, Copies, Transaction};
+use agent_machine::systemd::states::{instances_of, show, states};
 use config_documents::schema::prerequisites::Package;
 
-use super::units::{daemon_reload, instances_of, show, states};
-use crate::os::packages::{self, Copies, Transaction};
-use crate::os::{self, enabled};
+use super::units::daemon_reload;
 
 /// `data` is the agent's data directory. `timeout` is that of each command.
 pub(super) async fn perform(work: PackageWork, data: PathBuf, timeout: Duration) -> Result<Event, Obstacle> {
     let copies = Copies::new(&data, timeout);
     match work {
         PackageWork::Lacking(entries) if entries.is_empty() => return Ok(Event::Lacking(Vec::new())),
-        PackageWork::Lacking(entries) => return os::perform(move || Ok(lacking(entries).into())).await,
-        PackageWork::Resolve(names) => return os::perform(move || Ok(resolve(names).into())).await,
+        PackageWork::Lacking(entries) => return agent_machine::perform(move || Ok(lacking(entries).into())).await,
+        PackageWork::Resolve(names) => return agent_machine::perform(move || Ok(resolve(names).into())).await,
         PackageWork::Snapshot(service) => {
             let versions = || packages::manager().database().versions;
-            return os::perform(move || {
+            return agent_machine::perform(move || {
                 Ok(Installation { service, enabled: enabled::units(), versions: versions(), ..Installation::default() }
                     .into())
             })
@@ -34,31 +35,41 @@ pub(super) async fn perform(work: PackageWork, data: PathBuf, timeout: Duration)
         PackageWork::Compare { before, units } => return Ok(compare(&before, units).await?.into()),
         PackageWork::Install { order, replaces } => {
             tracing::info!(packages = order.packages.join(" "), "installing packages");
-            return os::perform(move || Transaction { order, timeout }.install(replaces)).await.map(Event::Remarks);
+            return agent_machine::perform(move || Transaction { order, timeout }.install(replaces))
+                .await
+                .map(Event::Remarks);
         }
-        PackageWork::Reinstall(order) => os::perform(move || reinstall(order, timeout)).await?,
-        PackageWork::MarkWanted(names) => os::perform(move || packages::mark_wanted(&names, timeout)).await?,
+        PackageWork::Reinstall(order) => agent_machine::perform(move || reinstall(order, timeout)).await?,
+        PackageWork::MarkWanted(names) => {
+            agent_machine::perform(move || packages::mark_wanted(&names, timeout)).await?
+        }
         PackageWork::SimulateRemoval(order) => {
-            return os::perform(move || Transaction { order, timeout }.simulate_removal()).await.map(Event::Names);
+            return agent_machine::perform(move || Transaction { order, timeout }.simulate_removal())
+                .await
+                .map(Event::Names);
         }
         PackageWork::Unknown(names) => {
             let is_unknown = |name: &String| !packages::manager().is_listed(name);
-            return os::perform(move || Ok(Event::Names(names.into_iter().filter(is_unknown).collect()))).await;
+            return agent_machine::perform(move || Ok(Event::Names(names.into_iter().filter(is_unknown).collect())))
+                .await;
         }
-        PackageWork::SaveCopy(name) => return os::perform(move || copies.save(&name)).await.map(Event::Remarks),
+        PackageWork::SaveCopy(name) => {
+            return agent_machine::perform(move || copies.save(&name)).await.map(Event::Remarks);
+        }
         PackageWork::UnitsOf(name) => return Ok(units_of(BTreeSet::from([name])).await?.into()),
         PackageWork::Remove(packages) => {
             tracing::info!(packages = packages.join(" "), "removing packages");
             let order = Order { packages, ..Order::default() };
-            os::perform(move || Transaction { order, timeout }.remove()).await?;
+            agent_machine::perform(move || Transaction { order, timeout }.remove()).await?;
             daemon_reload().await;
         }
         PackageWork::Restore { order, is_offline } => {
-            os::perform(move || restore(order, is_offline, &copies, timeout)).await?;
+            agent_machine::perform(move || restore(order, is_offline, &copies, timeout)).await?;
         }
-        PackageWork::DiscardCopy(name) => os::perform(move || copies.discard(&name)).await?,
+        PackageWork::DiscardCopy(name) => agent_machine::perform(move || copies.discard(&name)).await?,
         PackageWork::Complete => {
-            os::perform(move || packages::must_be_idle(timeout).and_then(|()| packages::repair(timeout))).await?;
+            agent_machine::perform(move || packages::must_be_idle(timeout).and_then(|()| packages::repair(timeout)))
+                .await?;
         }
     }
     Ok(Event::Done)
@@ -98,7 +109,7 @@ fn resolve(names: BTreeSet<String>) -> Represented {
 
 async fn simulate(transaction: Transaction) -> Result<Removals, Obstacle> {
     let simulate = move || packages::repair(transaction.timeout).and_then(|()| transaction.simulate());
-    let packages = os::perform(simulate).await?.removed;
+    let packages = agent_machine::perform(simulate).await?.removed;
     Ok(Removals { units: units_of(packages.clone()).await?, packages })
 }
 
@@ -147,7 +158,7 @@ fn lacking_names(order: &Order) -> Vec<String> {
 }
 
 async fn compare(before: &Installation, mut units: Vec<String>) -> Result<Brought, Obstacle> {
-    let (enabled, after) = os::perform(|| Ok((enabled::units(), packages::manager().database()))).await?;
+    let (enabled, after) = agent_machine::perform(|| Ok((enabled::units(), packages::manager().database()))).await?;
     let is_changed = |name: &&String| before.versions.get(*name) != after.versions.get(*name);
     let changed = after.versions.keys().filter(is_changed).cloned().collect();
     let mut brought = Brought { changed, unfinished: after.unfinished, ..Brought::default() };
@@ -179,7 +190,7 @@ async fn compare(before: &Installation, mut units: Vec<String>) -> Result<Brough
 
 /// Returns the units of installed packages, each with its package.
 async fn owners_of_units(names: BTreeSet<String>) -> Result<BTreeMap<String, String>, Obstacle> {
-    os::perform(move || {
+    agent_machine::perform(move || {
         let manager = packages::manager();
         let mut owners = BTreeMap::new();
         for package in names {

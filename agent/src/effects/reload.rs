@@ -3,7 +3,10 @@
 use std::time::{Duration, Instant};
 
 use agent_core::work::commands::Past;
-use agent_core::work::units::is_firewall;
+use agent_machine::systemd::{self, Adapted};
+use agent_machine::{perform, systemctl};
+use agent_recipes::nftables::is_firewall;
+use agent_recipes::nftables::reload::FirewallReload;
 use config_plan::reload::UnitReload;
 use ec_wire::actions::Verb;
 use ec_wire::report::WARNING_MARK;
@@ -11,11 +14,8 @@ use ec_wire::{ServiceState, StepReport};
 
 use super::commands::{CommandRunner, Interrupted};
 use crate::fault;
-use crate::os;
-use crate::os::firewall_reload::FirewallReload;
 use crate::services::command::Role;
 use crate::services::running::Units;
-use crate::services::systemd::{self, Adapted, UnitCommand};
 use crate::services::verify;
 
 /// How often a command is repeated that has failed while systemd was slow.
@@ -25,10 +25,10 @@ const JOB_INTERVAL: Duration = Duration::from_millis(200);
 
 impl CommandRunner<'_> {
     pub(super) async fn systemctl(&mut self, verb: &str, units: &[String]) -> Result<(), Interrupted> {
-        let command = [["systemctl", verb].map(str::to_owned).as_slice(), units].concat();
+        let command = systemctl::command_line(&[verb], units);
         self.touched = units.to_vec();
-        let prepare = Some([["systemctl", "reset-failed"].map(str::to_owned).as_slice(), units].concat());
-        let acted_on = UnitCommand::of_units(units);
+        let prepare = Some(systemctl::command_line(&["reset-failed"], units));
+        let acted_on = UnitReload::of_units(units);
         self.ran.verb = Verb::of_systemctl(verb);
         self.run_adapted(Adapted { prepare, commands: vec![command], acted_on, ..Adapted::default() }).await
     }
@@ -37,7 +37,12 @@ impl CommandRunner<'_> {
         if past.may_be_reloading {
             self.await_earlier_reload().await;
         }
-        let adapted = systemd::adapt(&self.service.reload, past).await;
+        let adapted = match &self.service.unit_reload {
+            Some(command) => systemd::adapt(command, past).await,
+            None => None,
+        };
+        let adapted =
+            adapted.unwrap_or_else(|| Adapted { commands: vec![self.service.reload.clone()], ..Adapted::default() });
         if !adapted.left_alone.is_empty() {
             // A shutdown stops services before the agent, which no operator has chosen.
             if systemd::is_stopping().await {
@@ -54,12 +59,16 @@ impl CommandRunner<'_> {
         if starts_all {
             self.ran.verb = Some(Verb::Start);
         } else if !self.ran.is_left_alone {
-            let written = UnitReload::parse(&self.service.reload).and_then(|command| Verb::of_systemctl(&command.verb));
+            let written = self.service.unit_reload.as_ref().and_then(|command| Verb::of_systemctl(&command.verb));
             // A recipe has said what it has done.
             self.ran.verb = self.ran.verb.or(written).or(Some(Verb::Reload));
         }
         fault::point("agent.reloaded");
         self.watch_units().await
+    }
+
+    fn watched(&self) -> Option<UnitReload> {
+        self.service.unit_reload.as_ref().map(UnitReload::for_watching)
     }
 
     /// `systemctl` succeeds before a program has read its files. Without `verify`, nothing else notices that it then ends.
@@ -68,8 +77,8 @@ impl CommandRunner<'_> {
         if !service.verify.is_empty() || service.is_idle || self.ran.units.is_empty() {
             return Ok(());
         }
-        let Some(reload) = UnitCommand::for_watching(&service.reload) else { return Ok(()) };
-        let states = reload.show().await.unwrap_or_default();
+        let Some(reload) = self.watched() else { return Ok(()) };
+        let states = systemd::show(&reload).await.unwrap_or_default();
         let mut names = Vec::new();
         for (name, state) in reload.units.iter().zip(&states) {
             // The state of a job may be that of an earlier run.
@@ -87,10 +96,10 @@ impl CommandRunner<'_> {
 
     /// systemd goes on with the reload of an agent that was killed. That time must not count against the next one.
     async fn await_earlier_reload(&self) {
-        let Some(units) = UnitCommand::for_watching(&self.service.reload) else { return };
+        let Some(units) = self.watched() else { return };
         let deadline = Instant::now() + self.service.timeout;
         while Instant::now() < deadline && !self.stop.is_requested() {
-            if units.show().await.unwrap_or_default().iter().all(|unit| matches!(unit.get("Job"), "" | "0")) {
+            if systemd::show(&units).await.unwrap_or_default().iter().all(|unit| matches!(unit.get("Job"), "" | "0")) {
                 break;
             }
             tokio::time::sleep(JOB_INTERVAL).await;
@@ -107,7 +116,7 @@ impl CommandRunner<'_> {
         }
         // A recipe leaves the members alone whose files have not changed, such as another cluster of PostgreSQL.
         let failed_before = match &adapted.acted_on {
-            Some(units) if self.service.reloading_recipe.is_some() => units.failed_beside_running().await,
+            Some(units) if self.service.reloading_recipe.is_some() => systemd::failed_beside_running(units).await,
             _ => None,
         };
         let firewall = self.begin_firewall_reload(&adapted).await;
@@ -133,7 +142,7 @@ impl CommandRunner<'_> {
             finish_firewall_reload(reload, report).await;
         }
         let Some(acted_on) = adapted.acted_on else { return Ok(()) };
-        if let Some(member) = acted_on.failed_member().await {
+        if let Some(member) = systemd::failed_member(&acted_on).await {
             if failed_before.as_ref() == Some(&member) {
                 return Ok(());
             }
@@ -149,7 +158,7 @@ impl CommandRunner<'_> {
         adapted.acted_on.as_ref()?.units.iter().find(|unit| is_firewall(unit))?;
         let data = self.effects.data.clone();
         let restarts = self.service.only_restarts();
-        let begun = os::perform(move || FirewallReload::begin(&data, restarts)).await;
+        let begun = perform(move || FirewallReload::begin(&data, restarts)).await;
         begun.inspect_err(|error| tracing::warn!(%error, "the firewall's tables are not compared")).ok()
     }
 
@@ -160,12 +169,12 @@ impl CommandRunner<'_> {
         let skips_verify = adapted.commands.is_empty() && !service.verify.is_empty();
         let steps = [(Role::Reload, !adapted.left_alone.is_empty()), (Role::Verify, skips_verify)];
         let skipped: Vec<String> = steps.iter().filter(|(_, is)| *is).map(|(kind, _)| kind.name().to_owned()).collect();
-        let found = match UnitCommand::for_watching(&service.reload) {
+        let found = match self.watched() {
             _ if skipped.is_empty() => None,
             Some(mut left) if service.watch.is_some() => {
                 // The others may be about to start.
                 left.units.retain(|unit| adapted.acted_on.as_ref().is_none_or(|command| !command.units.contains(unit)));
-                left.condition().await
+                systemd::condition(&left).await
             }
             _ => Some(ServiceState { reason: Some(adapted.left_alone.join(", ")), ..ServiceState::default() }),
         };
@@ -185,7 +194,7 @@ impl CommandRunner<'_> {
 
 /// Adds the warnings to the report of the reload.
 async fn finish_firewall_reload(reload: FirewallReload, report: &mut StepReport) {
-    let finished = os::perform(move || reload.finish()).await;
+    let finished = perform(move || reload.finish()).await;
     let warnings = finished.unwrap_or_else(|error| vec![format!("old tables may still be loaded: {error}")]);
     for warning in warnings {
         tracing::warn!(service = report.service, "{warning}");

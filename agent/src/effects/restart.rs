@@ -13,6 +13,10 @@ use std::time::Duration;
 
 use agent_core::work::commands::{Command, CommandKind, Past};
 use agent_core::{Event, MachinePath, Service};
+use agent_machine::systemd::{self, states};
+use agent_machine::transcript::Transcript;
+use agent_recipes::is_restartable;
+use config_plan::reload::UnitReload;
 use ec_wire::error::Failure;
 use ec_wire::name_lists::with_commas;
 use ec_wire::runs::NO_SERVICE;
@@ -22,9 +26,6 @@ use super::addresses::await_checks;
 use super::commands::CHANGED;
 use super::driver::Driver;
 use super::{Effects, units};
-use crate::recipe_steps::is_restartable;
-use crate::services::systemd;
-use crate::transcript::Transcript;
 
 /// Edited files that a refusal names.
 const NAMED_EDITS: usize = 5;
@@ -101,7 +102,7 @@ impl Restart<'_> {
 
     /// Returns the units to restart, and names the others.
     async fn choose_units(&mut self) -> Result<Vec<String>, Failure> {
-        let shown = units::show(&self.service.units).await;
+        let shown = states::show(&self.service.units).await;
         if shown.is_empty() {
             return Err(Failure::new("systemd does not answer"));
         }
@@ -160,7 +161,7 @@ impl Restart<'_> {
     }
 
     async fn restart_and_verify(&mut self, units: Vec<String>) -> Result<(), Failure> {
-        if units::show(&units).await.iter().any(|(_, unit)| unit.get("NeedDaemonReload") == "yes") {
+        if states::show(&units).await.iter().any(|(_, unit)| unit.get("NeedDaemonReload") == "yes") {
             units::daemon_reload().await;
         }
         self.step(CommandKind::BeginLoading { reloads: true }).await?;
@@ -217,8 +218,8 @@ impl ListedChanges {
 
 /// Refuses the units that an update would leave alone.
 async fn refuse_stopped(units: &[String]) -> Result<(), Failure> {
-    let command = [["systemctl", "restart"].map(str::to_owned).as_slice(), units].concat();
-    let left_alone = systemd::adapt(&command, Past::default()).await.left_alone;
+    let Some(command) = UnitReload::of_units(units) else { return Ok(()) };
+    let left_alone = systemd::adapt(&command, Past::default()).await.unwrap_or_default().left_alone;
     if left_alone.is_empty() {
         return Ok(());
     }

@@ -9,6 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use agent_core::{Heads, Service};
+use agent_machine::systemctl;
+use agent_machine::transcript::Transcript;
 use config_documents::recipes::system;
 use config_documents::schema::commands::{self, Action, Command};
 use config_plan::services::Catalog;
@@ -25,7 +27,6 @@ use super::setup::{find_user, run_as};
 use super::tree::Tree;
 use crate::services::command::{CommandLine, Role};
 use crate::stop::Stop;
-use crate::transcript::Transcript;
 
 /// The concurrent commands of one service, each with up to a megabyte of output. A further one is refused as "busy".
 const MAX_RUNNING: u32 = 16;
@@ -187,9 +188,7 @@ fn no_service(name: &str) -> Failure {
 
 /// It shows no lines of the journal, because `journal` has its own `allow`.
 fn status_argv(units: &[String]) -> Vec<String> {
-    let mut argv = ["systemctl", "status", "--no-pager", "--full", "--lines=0", "--"].map(str::to_owned).to_vec();
-    argv.extend(with_instances(units));
-    argv
+    systemctl::command_line(&["status", "--no-pager", "--full", "--lines=0", "--"], &with_instances(units))
 }
 
 fn journal_argv(units: &[String]) -> Vec<String> {

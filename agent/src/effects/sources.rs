@@ -12,7 +12,6 @@ use sha2::{Digest as _, Sha256};
 
 use super::Effects;
 use crate::install::{source_entries, wanted_files};
-use crate::os;
 
 /// In the data directory: the files that sources have displaced, and edits of sources.
 const FORMER: &str = "former-sources";
@@ -45,7 +44,7 @@ impl Effects {
         let entries = source_entries(&service);
         let spec = self.spec().with_only(Vec::from_iter(service.sources.clone()));
         let tree = self.tree.clone();
-        os::perform(move || {
+        agent_machine::perform(move || {
             let files = tree.files_at(&heads).map_err(|error| Obstacle::Temporary(error.explain()))?;
             let spec = NodeSpec { subcluster: tree.subcluster_at(&heads, &files), ..spec };
             let wanted =

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::process::{Command, Stdio};
 
+use agent_machine::systemctl;
 use config_plan::templates::facts::{is_path, is_word};
 use serde_json::{Value, json};
 
@@ -141,14 +142,10 @@ fn software(services: impl Iterator<Item = String>) -> Value {
     let packages: Facts = installed
         .map(|(name, version)| (word(name), json!([{ "name": word(name), "version": word(version) }])))
         .collect();
-    let systemd = output(Command::new("systemctl").arg("--version"))
-        .split_whitespace()
-        .nth(1)
-        .and_then(|version| version.parse::<u32>().ok());
     let managers = [("/run/systemd/system", "systemd"), ("/sbin/openrc", "openrc"), ("/etc/init.d", "sysvinit")];
     json!({
         "service_mgr": managers.into_iter().find(|(path, _)| std::path::Path::new(path).exists()).map_or("service", |(_, name)| name),
-        "systemd": systemd.map(|version| json!({ "version": version })),
+        "systemd": systemctl::version().map(|version| json!({ "version": version })),
         "packages": packages,
     })
 }

@@ -15,7 +15,9 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use agent_core::Service;
+use agent_machine::systemd;
 use config_documents::schema::agent::Watch;
+use config_plan::reload::UnitReload;
 use ec_client::local_agent::{NO_FILES, NOT_PROBED};
 use ec_wire::sync::{blocking, locked};
 use ec_wire::{NOTHING_TO_PROBE, ServiceHealth, ServiceState, StepReport};
@@ -24,7 +26,6 @@ use tokio::task::JoinSet;
 pub(crate) use self::prober::Prober;
 use super::command::{CommandLine, Role, TERM_GRACE, why_failed};
 use super::leftover;
-use super::systemd::{self, UnitCommand};
 use super::turns::Turns;
 use crate::report::Reporter;
 use crate::states::probation::Probation;
@@ -141,16 +142,15 @@ fn unknown(why: &str) -> ServiceState {
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Probe {
     watch: Watch,
-    units: Option<UnitCommand>,
+    units: Option<UnitReload>,
 }
 
 impl Probe {
     /// `None` if there is nothing to measure.
     fn of(service: &Service) -> Option<Probe> {
-        let (watch, units) = (
-            service.watch.clone()?,
-            UnitCommand::for_watching(&service.reload).or_else(|| UnitCommand::of_units(&service.units)),
-        );
+        let watch = service.watch.clone()?;
+        let reloaded = service.unit_reload.as_ref().map(UnitReload::for_watching);
+        let units = reloaded.or_else(|| UnitReload::of_units(&service.units));
         (watch.health.is_some() || units.is_some()).then_some(Probe { watch, units })
     }
 
@@ -216,7 +216,7 @@ impl Probe {
 
     async fn run(&self, service: &str, environment: &Environment, stop: &Stop) -> ServiceState {
         let of_units = match &self.units {
-            Some(units) => units.condition().await,
+            Some(units) => systemd::condition(units).await,
             None => None,
         };
         let runs = of_units.as_ref().is_none_or(|found| found.state == ServiceHealth::Healthy);

@@ -15,10 +15,10 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use agent_machine::processes::{self, Process, from_ticks, to_ticks};
 use ec_lock::boot_id;
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
-use procfs::{Current as _, Uptime};
 
 const FILE: &str = "command";
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -40,8 +40,8 @@ impl Running {
     }
 
     pub(super) fn started(&mut self, pid: Pid) {
-        if let (Some(file), Some(process)) = (&mut self.file, Process::read(pid)) {
-            let _ = file.write_all(format!("{pid} {}\n", process.start).as_bytes());
+        if let (Some(file), Some(process)) = (&mut self.file, processes::with_id(pid.as_raw().cast_unsigned())) {
+            let _ = file.write_all(format!("{pid} {}\n", to_ticks(process.started)).as_bytes());
         }
     }
 }
@@ -56,11 +56,11 @@ impl Drop for Running {
 pub(crate) async fn end(data: &Path, wc: &Path, grace: Duration) {
     let path = data.join(FILE);
     if let Some(leader) = std::fs::read_to_string(&path).ok().and_then(|text| find(&text, wc)) {
-        tracing::warn!(pid = %leader.pid, "ending a command that the last agent has left running");
+        tracing::warn!(pid = leader.id, "ending a command that the last agent has left running");
         for signal in [Signal::SIGTERM, Signal::SIGKILL] {
-            let _ = killpg(leader.pid, signal);
+            let _ = killpg(Pid::from_raw(leader.id.cast_signed()), signal);
             let sent = Instant::now();
-            while Process::read(leader.pid) == Some(leader) && sent.elapsed() < grace {
+            while still_runs(&leader) && sent.elapsed() < grace {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         }
@@ -71,41 +71,25 @@ pub(crate) async fn end(data: &Path, wc: &Path, grace: Duration) {
 fn find(record: &str, wc: &Path) -> Option<Process> {
     let mut words = record.split_whitespace();
     words.next().filter(|boot| *boot == boot_id())?;
-    let earliest: u64 = words.next()?.parse().ok()?;
+    let earliest = from_ticks(words.next()?)?;
     if let (Some(pid), Some(start)) = (words.next(), words.next()) {
-        return Process::read(Pid::from_raw(pid.parse().ok()?)).filter(|process| start.parse() == Ok(process.start));
+        return processes::with_id(pid.parse().ok()?).filter(|process| from_ticks(start) == Some(process.started));
     }
-    // The agent was killed right after it had started the command.
+    // The agent was killed right after it had started the command. Its children lead no group, and a daemon has a
+    // session of its own.
     let is_command = |process: &Process| {
-        let environment = procfs::process::Process::new(process.pid.as_raw()).and_then(|process| process.environ());
-        environment.unwrap_or_default().get(OsStr::new("EC_WC")).is_some_and(|value| value == wc.as_os_str())
+        processes::environment(process.id).get(OsStr::new("EC_WC")).is_some_and(|value| value == wc.as_os_str())
     };
-    let all = procfs::process::all_processes().ok()?.flatten();
-    let processes = all.filter_map(|process| Process::read(Pid::from_raw(process.pid)));
-    processes.filter(|process| process.leads_only_group && process.start >= earliest).find(is_command)
+    processes::all().filter(|process| process.leads_only_group && process.started >= earliest).find(is_command)
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Process {
-    pid: Pid,
-    start: u64,
-    /// True for a command, false for its children and for a daemon with a session of its own.
-    leads_only_group: bool,
+fn still_runs(process: &Process) -> bool {
+    processes::with_id(process.id).is_some_and(|now| now.started == process.started)
 }
 
-impl Process {
-    /// `None` if it has exited.
-    fn read(pid: Pid) -> Option<Process> {
-        let stat = procfs::process::Process::new(pid.as_raw()).ok()?.stat().ok()?;
-        let leads_only_group = stat.pgrp == stat.pid && stat.session != stat.pid;
-        (stat.state != 'Z').then_some(Process { pid, start: stat.starttime, leads_only_group })
-    }
-}
-
-/// The time in hundredths of a second since the machine has booted, which is also the unit of the start times of
-/// processes in `/proc/PID/stat`.
+/// The time in hundredths of a second since the machine has booted.
 pub(crate) fn since_boot() -> String {
-    Uptime::current().map(|uptime| (uptime.uptime_duration().as_millis() / 10).to_string()).unwrap_or_default()
+    to_ticks(processes::uptime())
 }
 
 #[cfg(test)]
@@ -124,7 +108,7 @@ mod tests {
             let mut child = command.arg("1000").env("EC_WC", dir.path()).process_group(0).spawn().unwrap();
             let pid = Pid::from_raw(child.id().try_into().unwrap());
             // The kernel shows the environment a moment after the start.
-            while std::fs::read(format!("/proc/{pid}/environ")).unwrap().is_empty() {
+            while processes::environment(child.id()).is_empty() {
                 tokio::task::yield_now().await;
             }
             if is_pid_recorded {

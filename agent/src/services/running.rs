@@ -7,12 +7,13 @@
 
 use std::time::Duration;
 
-use super::systemd::UnitCommand;
+use agent_machine::systemd;
+use config_plan::reload::UnitReload;
 
 /// The units of a service since its reload. Without any, nothing ever happens to them.
 #[derive(Debug, Default)]
 pub(crate) struct Units {
-    command: Option<UnitCommand>,
+    command: Option<UnitReload>,
     /// For each unit, which of its starts this is (`InvocationID`); empty before the first look.
     starts: Vec<String>,
     /// For each unit, its main process: 0 if it has none.
@@ -31,7 +32,7 @@ pub(crate) enum Event {
 
 impl Units {
     /// The units of this command, which has just run.
-    pub(crate) fn new(command: Option<UnitCommand>) -> Units {
+    pub(crate) fn new(command: Option<UnitReload>) -> Units {
         Units { command, ..Units::default() }
     }
 
@@ -41,7 +42,7 @@ impl Units {
             return Event::None;
         }
         let Some(command) = &self.command else { return Event::None };
-        let Some(units) = command.show().await else { return Event::None };
+        let Some(units) = systemd::show(command).await else { return Event::None };
         let named = || command.units.iter().zip(&units);
         let starts: Vec<String> = units.iter().map(|unit| unit.get("InvocationID").to_owned()).collect();
         let former = std::mem::replace(&mut self.starts, starts);

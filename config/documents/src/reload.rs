@@ -10,7 +10,7 @@ const VERBS: &[&str] = &["reload", "restart", "try-restart", "reload-or-restart"
 const FLAGS: &[&str] = &["--user", "--system", "--quiet", "-q", "--no-block", "--no-pager", "--no-ask-password"];
 
 /// `systemctl [OPTION]… VERB UNIT…`, or `eccfg recipe-step RECIPE VERB UNIT…`.
-#[derive(Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UnitReload {
     /// `systemctl`, perhaps after `sudo`, with the options.
     pub program: Vec<String>,
@@ -55,6 +55,33 @@ impl UnitReload {
             verb: (*verb).clone(),
             units: units.iter().map(|unit| (*unit).clone()).collect(),
         })
+    }
+
+    /// Returns a plain reload of these units. `None` without any.
+    pub fn of_units(units: &[String]) -> Option<Self> {
+        Self::parse(&[["systemctl", "reload"].map(str::to_owned).as_slice(), units].concat())
+    }
+
+    /// Returns the same command without `sudo`, to read the state of its units again and again. Every user may read
+    /// that, and sudo would log each call.
+    pub fn for_watching(&self) -> Self {
+        let program = self.program.iter().skip_while(|word| !Path::new(word).ends_with("systemctl"));
+        Self { program: program.cloned().collect(), ..self.clone() }
+    }
+
+    /// Returns the same command for these units. `None` without any.
+    pub fn only(&self, units: Vec<String>) -> Option<Self> {
+        (!units.is_empty()).then(|| Self { units, ..self.clone() })
+    }
+
+    /// Whether its units are those of a user's service manager.
+    pub fn is_for_user(&self) -> bool {
+        self.program.iter().any(|word| word == "--user")
+    }
+
+    /// Whether it has no recipe, no `sudo` and no option.
+    pub fn is_plain(&self) -> bool {
+        self.recipe.is_none() && self.program.len() == 1
     }
 }
 

@@ -50,7 +50,7 @@ impl NodeConfig {
     /// Returns what the servers and the planner have to know of the node.
     pub fn declarations(&self) -> Declarations {
         let services = (0..self.agent.services.len()).map(|position| self.declaration(position)).collect();
-        Declarations { services, systems: self.boot.managed.then(system::names) }
+        declarations(services, self.boot.managed)
     }
 
     /// Returns the declaration of the service at this position of `agent.toml`.
@@ -76,14 +76,19 @@ impl NodeConfig {
     }
 }
 
+/// Returns what the servers and the planner have to know of a node with these services.
+pub fn declarations(services: Vec<DeclaredService>, is_managed: bool) -> Declarations {
+    Declarations { services, systems: is_managed.then(system::names) }
+}
+
 /// What `services.toml` of a tree declares for the machine with the node-local files in `dir`. Empty if the machine is
 /// not managed, or the document has mistakes, which the agent reports.
 pub fn managed_services(dir: &Path, files: &dyn Files, node: &str) -> Vec<Service> {
     if !is_managed(dir) {
         return Vec::new();
     }
-    let declarations = Declarations { services: Vec::new(), systems: Some(system::names()) };
-    let services = Planner::new(files).map(|planner| planner.services(&NodeSpec::new(node, "", declarations)));
+    let spec = NodeSpec::new(node, "", declarations(Vec::new(), true));
+    let services = Planner::new(files).map(|planner| planner.services(&spec));
     services.iter().flatten().filter_map(|service| Some(service.entry.as_ref()?.service.clone())).collect()
 }
 

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use super::run::{Ran, query};
 use super::{Database, Manager, Mode, Simulation};
-use crate::recipe_steps::run_program;
+use crate::program;
 
 const INSTALL: &str = "apt-get install --quiet --yes -oAPT::Cmd::Pattern-Only=true \
     -oAPT::Get::AutomaticRemove=false -oAcquire::Retries=3 -oDPkg::Lock::Timeout=10 -oDpkg::Use-Pty=0 \
@@ -34,7 +34,7 @@ impl Manager for Apt {
     }
 
     fn is_lower(&self, version: &str, than: &str) -> bool {
-        run_program(&["dpkg", "--compare-versions", version, "lt", than]).is_ok()
+        program::run(&["dpkg", "--compare-versions", version, "lt", than]).is_ok()
     }
 
     fn files_of(&self, package: &str) -> Vec<String> {

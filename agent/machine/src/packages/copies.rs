@@ -19,19 +19,19 @@ const DOWNLOAD: &str = ".download";
 /// What apt and dnf print if a source answers, and lacks a file that its list names.
 const MISSING_FILE: [&str; 4] = ["404  Not Found", "File not found", "Status code: 404", "Curl error (37)"];
 
-pub(crate) struct Copies {
+pub struct Copies {
     directory: PathBuf,
     /// For each command.
     timeout: Duration,
 }
 
 impl Copies {
-    pub(crate) fn new(data: &Path, timeout: Duration) -> Self {
+    pub fn new(data: &Path, timeout: Duration) -> Self {
         Self { directory: data.join(DIRECTORY), timeout }
     }
 
     /// Downloads an installed package, unless it has a copy. Returns a warning if no source has the package.
-    pub(crate) fn save(&self, name: &str) -> Result<Vec<String>, Obstacle> {
+    pub fn save(&self, name: &str) -> Result<Vec<String>, Obstacle> {
         let manager = manager();
         if !self.files_of(name).is_empty() {
             return Ok(Vec::new());
@@ -59,7 +59,7 @@ impl Copies {
     }
 
     /// Installs those of the packages that have a copy. The caller finds out whether that has succeeded.
-    pub(crate) fn install(&self, names: &[String]) -> Result<(), Obstacle> {
+    pub fn install(&self, names: &[String]) -> Result<(), Obstacle> {
         let files: Vec<String> = names.iter().flat_map(|name| self.files_of(name)).collect();
         if files.is_empty() {
             return Ok(());
@@ -72,7 +72,7 @@ impl Copies {
     }
 
     /// Gives the edited configuration files their names back that the removal of these packages has renamed.
-    pub(crate) fn restore_configuration(&self, names: &[String]) {
+    pub fn restore_configuration(&self, names: &[String]) {
         for name in names {
             let Ok(saved) = self.directory.join(name).metadata() else { continue };
             for (path, renamed) in manager().renamed_configuration(name) {
@@ -85,7 +85,7 @@ impl Copies {
         }
     }
 
-    pub(crate) fn discard(&self, name: &str) -> Result<(), Obstacle> {
+    pub fn discard(&self, name: &str) -> Result<(), Obstacle> {
         let directory = self.directory.join(name);
         match std::fs::remove_dir_all(&directory) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {

@@ -7,7 +7,7 @@ use config_documents::schema::prerequisites::Package;
 
 use super::run::{Ran, query};
 use super::{Database, Manager, Mode, Simulation};
-use crate::os::has_program;
+use crate::has_program;
 
 const DNF: &str = "dnf --setopt=exit_on_lock=True --setopt=clean_requirements_on_remove=False";
 /// What dnf prints for a `file://` address that it cannot read.

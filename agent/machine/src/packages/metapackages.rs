@@ -6,14 +6,14 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use super::{Database, manager};
-use crate::os::enabled;
+use crate::enabled;
 
 /// Below `/usr/share`.
 const DOCUMENTATION: [&str; 7] = ["bug", "doc", "doc-base", "info", "licenses", "lintian", "man"];
 
 /// Returns the installed packages with a unit or an init script that a name stands for: the direct dependencies of a
 /// package that has only documentation, or the providers of a virtual name.
-pub(crate) fn represented_by(name: &str, database: &Database) -> BTreeSet<String> {
+pub fn represented_by(name: &str, database: &Database) -> BTreeSet<String> {
     let manager = manager();
     let mut packages = BTreeSet::new();
     if database.is_virtual(name, manager) {

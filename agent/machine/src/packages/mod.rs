@@ -19,8 +19,8 @@ use config_documents::recipes::system;
 use config_documents::schema::prerequisites::Package;
 use ec_wire::NOT_FOUND_STATUS;
 
-pub(crate) use self::copies::Copies;
-pub(crate) use self::metapackages::represented_by;
+pub use self::copies::Copies;
+pub use self::metapackages::represented_by;
 use self::run::Ran;
 use super::{Obstacle, has_program};
 
@@ -28,7 +28,7 @@ use super::{Obstacle, has_program};
 const QUOTED_LINES: usize = 3;
 
 /// What differs between apt and dnf.
-pub(crate) trait Manager: Sync {
+pub trait Manager: Sync {
     fn database(&self) -> Database;
     /// Whether an installed version is the one that a service names.
     fn is_version(&self, installed: &str, named: &str) -> bool;
@@ -84,7 +84,7 @@ pub(crate) trait Manager: Sync {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Mode {
+pub enum Mode {
     Simulate,
     Install,
     /// The simulation has shown only removals that are allowed.
@@ -92,21 +92,21 @@ pub(crate) enum Mode {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Database {
+pub struct Database {
     /// The installed packages.
-    pub(crate) versions: BTreeMap<String, String>,
+    pub versions: BTreeMap<String, String>,
     /// The other names that they provide, each with its packages.
     providers: BTreeMap<String, BTreeSet<String>>,
     /// Those whose installation has begun and not ended.
-    pub(crate) unfinished: BTreeSet<String>,
+    pub unfinished: BTreeSet<String>,
     /// Those of them that have to be unpacked again.
     torn: BTreeSet<String>,
 }
 
 /// What an installation or a removal does.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Simulation {
-    pub(crate) removed: BTreeSet<String>,
+pub struct Simulation {
+    pub removed: BTreeSet<String>,
     /// They get another version.
     changed: BTreeSet<String>,
     added: BTreeSet<String>,
@@ -122,14 +122,14 @@ struct Needs {
 
 /// One installation.
 #[derive(Clone)]
-pub(crate) struct Transaction {
-    pub(crate) order: Order,
+pub struct Transaction {
+    pub order: Order,
     /// For each command.
-    pub(crate) timeout: Duration,
+    pub timeout: Duration,
 }
 
 /// Returns the package manager of this machine. Debian can have both.
-pub(crate) fn manager() -> &'static dyn Manager {
+pub fn manager() -> &'static dyn Manager {
     let is_fedora = system::names().iter().any(|name| name == "fedora" || name == "rhel");
     if (is_fedora && has_program("dnf")) || (!has_program("apt-get") && has_program("rpm")) {
         &dnf::Dnf
@@ -140,7 +140,7 @@ pub(crate) fn manager() -> &'static dyn Manager {
 
 impl Database {
     /// Whether the very package of an entry of `packages` is installed.
-    pub(crate) fn has(&self, entry: &str, manager: &dyn Manager) -> bool {
+    pub fn has(&self, entry: &str, manager: &dyn Manager) -> bool {
         let Package { name, version, .. } = Package::of(entry);
         match (self.versions.get(name), version) {
             (Some(installed), Some(named)) => manager.is_version(installed, named),
@@ -150,7 +150,7 @@ impl Database {
     }
 
     /// Whether an installed package provides the name of an entry without a version.
-    pub(crate) fn provides(&self, entry: &str) -> bool {
+    pub fn provides(&self, entry: &str) -> bool {
         self.providers.contains_key(entry)
     }
 
@@ -172,18 +172,18 @@ impl Database {
 }
 
 /// Fails while an installation runs, even one that only downloads so far. It may be that of an agent which has ended.
-pub(crate) fn must_be_idle(timeout: Duration) -> Result<(), Obstacle> {
+pub fn must_be_idle(timeout: Duration) -> Result<(), Obstacle> {
     run_unless_busy(manager(), &manager().installing(&[], Mode::Install), timeout).map(drop)
 }
 
 /// Returns the command lines that complete what a power cut or another program has left.
-pub(crate) fn repairs() -> Vec<String> {
+pub fn repairs() -> Vec<String> {
     let manager = manager();
     manager.repairing(&manager.database())
 }
 
 /// Runs the [`repairs`]. A package that cannot be completed stays as it is.
-pub(crate) fn repair(timeout: Duration) -> Result<(), Obstacle> {
+pub fn repair(timeout: Duration) -> Result<(), Obstacle> {
     for line in repairs() {
         tracing::info!(line, "completing an installation of packages");
         run_unless_busy(manager(), &line, timeout)?;
@@ -192,7 +192,7 @@ pub(crate) fn repair(timeout: Duration) -> Result<(), Obstacle> {
 }
 
 /// Marks these packages, or their providers, as installed on purpose. A failure does not hold up an update.
-pub(crate) fn mark_wanted(names: &BTreeSet<String>, timeout: Duration) -> Result<(), Obstacle> {
+pub fn mark_wanted(names: &BTreeSet<String>, timeout: Duration) -> Result<(), Obstacle> {
     let manager = manager();
     let database = manager.database();
     let installed: BTreeSet<String> = names.iter().flat_map(|name| metapackages::satisfying(name, &database)).collect();
@@ -210,7 +210,7 @@ pub(crate) fn mark_wanted(names: &BTreeSet<String>, timeout: Duration) -> Result
 
 impl Transaction {
     /// Returns what the installation would do, unless it must not happen.
-    pub(crate) fn simulate(&self) -> Result<Simulation, Obstacle> {
+    pub fn simulate(&self) -> Result<Simulation, Obstacle> {
         let manager = manager();
         let database = manager.database();
         // Only fresh lists show that no package has a name.
@@ -235,7 +235,7 @@ impl Transaction {
     }
 
     /// `replaces`: the simulation has shown removals. Returns warnings.
-    pub(crate) fn install(&self, replaces: bool) -> Result<Vec<String>, Obstacle> {
+    pub fn install(&self, replaces: bool) -> Result<Vec<String>, Obstacle> {
         let manager = manager();
         let before = manager.database();
         let Needs { unmet, mut warnings } = self.needs(&before)?;

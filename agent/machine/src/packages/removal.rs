@@ -7,7 +7,7 @@ use super::{Mode, Obstacle, Simulation, Transaction, manager};
 
 impl Transaction {
     /// Returns all packages that the removal would take, unless it must not happen.
-    pub(crate) fn simulate_removal(&self) -> Result<BTreeSet<String>, Obstacle> {
+    pub fn simulate_removal(&self) -> Result<BTreeSet<String>, Obstacle> {
         let manager = manager();
         let ran = self.run(&manager.removing(&self.order.packages, Mode::Simulate))?;
         let Some(simulation) = manager.read_simulation(&ran) else { return Err(self.explain_removal(&ran)) };
@@ -15,7 +15,7 @@ impl Transaction {
         Ok(simulation.removed)
     }
 
-    pub(crate) fn remove(&self) -> Result<(), Obstacle> {
+    pub fn remove(&self) -> Result<(), Obstacle> {
         let manager = manager();
         // A check may have taken minutes since the last simulation.
         let mut order = self.order.clone();

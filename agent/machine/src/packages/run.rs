@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use crate::mask;
 use crate::output::shown_output;
-use crate::recipe_steps::attempt_program;
+use crate::program;
 
 const ENVIRONMENT: [(&str, &str); 6] = [
     ("SYSTEMD_OFFLINE", "1"),
@@ -25,7 +25,7 @@ const ENVIRONMENT: [(&str, &str); 6] = [
 const TIMED_OUT: i32 = 124;
 
 /// A command that has ended.
-pub(crate) struct Ran {
+pub struct Ran {
     pub(super) status: Option<i32>,
     pub(super) output: String,
 }
@@ -64,7 +64,7 @@ pub(super) fn change(directory: &Path, line: &str, timeout: Duration) -> io::Res
 
 /// Returns what a query prints. Empty if the machine lacks the program.
 pub(super) fn query(argv: &[&str]) -> String {
-    attempt_program(argv).map(|output| output.stdout).unwrap_or_default()
+    program::attempt(argv).map(|output| output.stdout).unwrap_or_default()
 }
 
 pub(super) fn masked(line: &str) -> String {

@@ -1,7 +1,7 @@
 //! Units that only wrap others, such as Debian's `postgresql.service` and targets. Such a unit stays active whatever
 //! becomes of its members, so it is given the state of the member that is doing worst.
 
-use super::{Unit, UnitCommand};
+use super::{Unit, UnitReload, show_own};
 
 /// The property that names the member whose state a wrapper has.
 pub(super) const MEMBER: &str = "Member";
@@ -11,28 +11,26 @@ pub(super) const HAS_RUNNING: &str = "HasRunningMember";
 const OWN: [&str; 7] =
     ["Id", "LoadState", "UnitFileState", "UnitFilePreset", "TriggeredBy", "Conflicts", "ConflictedBy"];
 
-impl UnitCommand {
-    /// Any other unit stays as it is.
-    pub(super) async fn unwrap_unit(&self, unit: &mut Unit) {
-        let wanted = services_in(unit, &["Wants", "Requires"]);
-        let names = services_in(unit, &["Wants", "Requires", "ConsistsOf"]);
-        if !unit.is_active_wrapper() || names.is_empty() {
-            return;
-        }
-        let members = UnitCommand { units: names, ..self.clone() }.show_own().await.unwrap_or_default();
-        let has_running = members.iter().any(|member| member.get("SubState") == "running");
-        let counting = members.into_iter().filter(|member| has_to_run(member, &wanted));
-        let Some(mut worst) = counting.min_by_key(rank) else { return };
-        worst.0.insert(MEMBER.to_owned(), worst.get("Id").to_owned());
-        worst.0.extend(OWN.map(|name| (name.to_owned(), unit.get(name).to_owned())));
-        worst.0.extend(has_running.then(|| (HAS_RUNNING.to_owned(), String::new())));
-        *unit = worst;
+/// Any other unit stays as it is.
+pub(super) async fn unwrap_unit(command: &UnitReload, unit: &mut Unit) {
+    let wanted = services_in(unit, &["Wants", "Requires"]);
+    let names = services_in(unit, &["Wants", "Requires", "ConsistsOf"]);
+    if !unit.is_active_wrapper() || names.is_empty() {
+        return;
     }
+    let members = show_own(command, &names).await.unwrap_or_default();
+    let has_running = members.iter().any(|member| member.get("SubState") == "running");
+    let counting = members.into_iter().filter(|member| has_to_run(member, &wanted));
+    let Some(mut worst) = counting.min_by_key(rank) else { return };
+    worst.0.insert(MEMBER.to_owned(), worst.get("Id").to_owned());
+    worst.0.extend(OWN.map(|name| (name.to_owned(), unit.get(name).to_owned())));
+    worst.0.extend(has_running.then(|| (HAS_RUNNING.to_owned(), String::new())));
+    *unit = worst;
 }
 
 fn services_in(unit: &Unit, properties: &[&str]) -> Vec<String> {
-    let all = properties.iter().flat_map(|name| unit.get(name).split_whitespace());
-    let mut names: Vec<String> = all.filter(|name| name.ends_with(".service")).map(str::to_owned).collect();
+    let all = properties.iter().flat_map(|name| unit.list(name));
+    let mut names: Vec<String> = all.filter(|name| name.ends_with(".service")).collect();
     names.sort();
     names.dedup();
     names
