@@ -294,7 +294,7 @@ async fn note_units(units: FormerUnits) -> Result<(), Failure> {
 /// An upgrade of nftables restarts its unit, whose stop removes the tables of all programs, as may its start. This
 /// takes both commands from the unit. Returns false if the unit does not run.
 fn keep_tables_loaded() -> Result<bool, Failure> {
-    if !systemctl::is_active("nftables") {
+    if !systemctl::is_active(agent_recipes::nftables::UNIT) {
         return Ok(false);
     }
     let path = Path::new(FIREWALL_DROP_IN);
