@@ -316,8 +316,11 @@ pub(crate) fn recover(cx: &mut Context<'_>) -> Vec<Step> {
         let Some(known) = cx.ledger.unverified.get(&service.name).filter(|known| known.tried_at != Some(serial)) else {
             continue;
         };
-        let reload = if known.needs_reload && cx.memory.settings.reloads { service.reload.clone() } else { Vec::new() };
-        let tried = Arc::new(Service { reload, ..Service::clone(service) });
+        let tried = if known.needs_reload && cx.memory.settings.reloads {
+            Arc::clone(service)
+        } else {
+            Arc::new(Service { reload: Vec::new(), unit_reload: None, ..Service::clone(service) })
+        };
         let name = service.name.clone();
         steps.push(Step::listing("", move |cx| load_service(cx, &tried)));
         steps.push(Step::deciding("", move |cx| {
