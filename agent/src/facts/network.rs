@@ -1,7 +1,7 @@
 //! The facts about interfaces, addresses and default routes.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use config_plan::templates::facts::{interface_key, is_known, is_word};
 use nix::ifaddrs::{InterfaceAddress, getifaddrs};
@@ -122,10 +122,12 @@ fn default_address(name: &str, interface: &Interface, gateway: IpAddr) -> Option
 }
 
 /// The interface and the gateway of the default route with the lowest metric.
+///
+/// Many kernels print a metric of 2^31 or more as a negative number. procfs would then refuse the whole table.
 fn ipv4_route() -> Option<(String, IpAddr)> {
-    let routes = procfs::net::route().ok()?.into_iter().filter(|route| route.mask.is_unspecified());
-    let route = routes.min_by_key(|route| route.metrics)?;
-    Some((route.iface, route.gateway.into()))
+    let routes = rows("/proc/net/route", 8).into_iter().filter(|row| number(&row[7]) == Some(0));
+    let row = routes.min_by_key(|row| row[6].parse::<u32>().ok())?;
+    Some((row[0].clone(), Ipv4Addr::from(number(&row[2])?.to_ne_bytes()).into()))
 }
 
 fn ipv6_route() -> Option<(String, IpAddr)> {
