@@ -40,7 +40,7 @@ struct Copied<'a> {
 }
 
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
-    let client = super::connect(cx, Access::User).await?;
+    let client = cx.connect_as(Access::User).await?;
     let before = client.repos().await?.into_iter().find(|repo| repo.name == args.to).map_or(0, |repo| repo.revision);
     let request = CopyRepo { from: args.from.clone(), with_history: args.with_history };
     let info = client.copy_repo(&args.to, &request).await?;

@@ -27,7 +27,7 @@ pub struct Args {
 }
 
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
-    let client = super::connect(cx, Access::User).await?;
+    let client = cx.connect_as(Access::User).await?;
     let Some(from) = &args.from else {
         let info = client.create_repo(&args.name).await?;
         return super::show(&info, format!("Created {} at revision {}", info.name, info.revision), cx);

@@ -32,7 +32,7 @@ pub struct Args {
 
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
     let request = args.backup.as_ref().map(|_| backup::request(&args.protection, cx)).transpose()?;
-    let client = super::connect(cx, Access::User).await?;
+    let client = cx.connect_as(Access::User).await?;
     let before = client.head(&args.name).await?;
     if let (Some(file), Some(request)) = (&args.backup, &request) {
         let (_, info) = backup::save(&client, request, file, cx).await?;

@@ -18,6 +18,6 @@ pub struct Args {
 }
 
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
-    let info = super::connect(cx, Access::User).await?.freeze(&args.name, true).await?;
+    let info = cx.connect_as(Access::User).await?.freeze(&args.name, true).await?;
     super::show(&info, format!("{} is in CONFLICT at revision {}", info.name, info.revision), cx)
 }

@@ -13,7 +13,7 @@ use crate::error::CommandError;
 pub struct Args {}
 
 pub async fn run(_args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
-    let repos = super::connect(cx, Access::Read).await?.repos().await?;
+    let repos = cx.connect_as(Access::Read).await?.repos().await?;
     if cx.ui.json() {
         cx.ui.json_document(&repos)?;
         return Ok(0);

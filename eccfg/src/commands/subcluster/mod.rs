@@ -71,11 +71,6 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     }
 }
 
-/// A client for the configured servers.
-async fn connect(cx: &mut Context<'_>, access: Access) -> Result<ConfigClient, CommandError> {
-    cx.connect_as(access).await
-}
-
 /// Fails if there is no such subcluster. Its name has no other effect on questions about the leader: one
 /// group leads all subclusters.
 async fn must_exist(client: &ConfigClient, name: &str) -> Result<(), CommandError> {
@@ -85,7 +80,7 @@ async fn must_exist(client: &ConfigClient, name: &str) -> Result<(), CommandErro
 
 /// The Raft group, after a check of the subcluster's name if one was given.
 async fn group(cx: &mut Context<'_>, name: Option<&str>) -> Result<ClusterInfo, CommandError> {
-    let client = connect(cx, Access::Read).await?;
+    let client = cx.connect_as(Access::Read).await?;
     if let Some(name) = name {
         must_exist(&client, name).await?;
     }

@@ -21,7 +21,7 @@ pub struct Args {
 }
 
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
-    let client = super::connect(cx, Access::User).await?;
+    let client = cx.connect_as(Access::User).await?;
     super::must_exist(&client, &args.name).await?;
     client.pin(&args.node, true).await?;
     cx.ui.progress(format!("{} leads whenever it is healthy", args.node))?;

@@ -30,7 +30,7 @@ pub struct Args {
 }
 
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
-    let client = super::connect(cx, Access::User).await?;
+    let client = cx.connect_as(Access::User).await?;
     super::must_exist(&client, &args.name).await?;
     let group = client.cluster().await?;
     if group.pinned.as_ref() == Some(&args.node) {

@@ -17,6 +17,6 @@ pub struct Args {
 }
 
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
-    let info = super::connect(cx, Access::User).await?.freeze(&args.name, false).await?;
+    let info = cx.connect_as(Access::User).await?.freeze(&args.name, false).await?;
     super::show(&info, format!("{} continues at revision {}", info.name, info.revision), cx)
 }
