@@ -1,7 +1,7 @@
 //! Records for which services a revision without `control` was judged.
 //!
 //! A node that enrols later, or a service that is declared later, may use its files in a way that nothing has judged.
-//! `core/review.rs` finds those.
+//! `access/review.rs` finds those.
 
 use std::collections::{BTreeMap, BTreeSet};
 

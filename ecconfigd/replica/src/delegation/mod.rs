@@ -12,7 +12,7 @@
 //! agents ignore repetitions. Every node of a command ends with a result, an error, or the statement that it
 //! was silent. Kept answers have a limit, and the oldest are dropped first.
 //!
-//! Non-goals: answers that survive this server. They are what nodes said at one moment. `core/delegation.rs`
+//! Non-goals: answers that survive this server. They are what nodes said at one moment. `commands/delegation.rs`
 //! has what this needs of the core.
 
 mod answers;

@@ -92,9 +92,9 @@ impl Method {
     pub const CONTACTS: Method = Method(20);
     /// An agent that is connected to the node is to try its target again.
     pub const RETRY_TARGET: Method = Method(21);
-    /// The login that waits for a code: see `core/login_codes.rs`.
+    /// The login that waits for a code: see `access/login_codes.rs`.
     pub const LOGIN_CODE: Method = Method(60);
-    /// Commands for nodes, and their answers: see `core/delegation.rs`.
+    /// Commands for nodes, and their answers: see `commands/delegation.rs`.
     pub const COMMANDS: Method = Method(31);
     /// An older part of the audit log, by the number of its first entry.
     pub const AUDIT_PART: Method = Method(30);

@@ -1,6 +1,6 @@
 //! A node: the real state, log, state machine, Committer and openraft on a simulated machine.
 //!
-//! The loops of the product's `core/maintenance.rs` (checkpoints, compaction) are repeated here with virtual
+//! The loops of the product's `lifecycle/maintenance.rs` (checkpoints, compaction) are repeated here with virtual
 //! timers; everything else is the product's code.
 
 use std::io;

@@ -1,7 +1,7 @@
 //! Reading the audit log: its newest entries are in the state's table, older ones in files.
 //!
 //! Every replica writes the same files. One that joined later, or lost a file, gets it from another member
-//! (`core/audit.rs`); until then its entries are missing here, and reading them is an error.
+//! (`access/audit.rs`); until then its entries are missing here, and reading them is an error.
 
 use std::fs::File;
 use std::io::{self, BufRead as _, BufReader, BufWriter, Write as _};
