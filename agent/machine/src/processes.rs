@@ -96,7 +96,9 @@ pub fn of_units(units: &[String]) -> Vec<Process> {
 
 /// The command line of a process, without empty words. Empty once it has ended.
 pub fn arguments(id: u32) -> Vec<String> {
-    open(id).and_then(|process| process.cmdline()).unwrap_or_default()
+    // `procfs` would drop all words for one that is not UTF-8.
+    let line = String::from_utf8_lossy_owned(std::fs::read(format!("/proc/{id}/cmdline")).unwrap_or_default());
+    line.split('\0').filter(|word| !word.is_empty()).map(str::to_owned).collect()
 }
 
 /// The variables with which a process was started. Empty once it has ended.
@@ -137,4 +139,23 @@ pub fn to_ticks(time: Duration) -> String {
 /// Reads hundredths of a second.
 pub fn from_ticks(text: &str) -> Option<Duration> {
     text.parse::<u64>().ok().map(|ticks| Duration::from_millis(ticks.saturating_mul(10)))
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use std::ffi::OsStr;
+    use std::io::Read as _;
+    use std::os::unix::ffi::OsStrExt as _;
+    use std::process::{Command, Stdio};
+
+    #[test]
+    fn argument_in_latin1_hides_no_other() {
+        let mut command = Command::new("sh");
+        command.args(["-c", "echo; read line"]).arg(OsStr::from_bytes(b"caf\xe9"));
+        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        child.stdout.take().unwrap().read_exact(&mut [0]).unwrap();
+        assert_eq!(super::arguments(child.id()), ["sh", "-c", "echo; read line", "caf\u{fffd}"]);
+        child.wait().unwrap();
+    }
 }
