@@ -60,6 +60,7 @@ pub(crate) fn service_of(
     let health = document.watch.as_ref().and_then(|watch| watch.health.as_deref());
     let unit_reload = UnitReload::parse(&reload);
     let reloading_recipe = recipe_in(&reload);
+    let prover = prover(document, reloading_recipe.as_ref(), unit_reload.as_ref(), used);
     let probing_recipe = health.and_then(recipe_in);
     let spool_recipe = probing_recipe.iter().chain(&reloading_recipe).find(|recipe| recipe.properties.has_spool);
     Service {
@@ -76,7 +77,7 @@ pub(crate) fn service_of(
         verify: document.verify.clone().unwrap_or_default(),
         watch: document.watch.clone(),
         health_depends_on_users: probing_recipe.is_some_and(|recipe| recipe.properties.health_depends_on_users),
-        prover: prover(document, used),
+        prover,
         stay_connected: document.stay_connected,
         settle: document.settle.get(),
         timeout: document.timeout.get(),
@@ -94,10 +95,14 @@ fn recipe_in(command: &[String]) -> Option<ServiceRecipe> {
 }
 
 /// The proof of a recipe also applies if the service has its own `verify`, as long as it reloads that program.
-fn prover(document: &agent::Service, used: Option<&str>) -> Option<Prover> {
-    let reload = document.reload.as_deref().unwrap_or_default();
-    let units = managed_units(None, reload);
-    let stepping = recipe_of(reload).or_else(|| recipe_of(document.verify.as_deref()?));
+fn prover(
+    document: &agent::Service,
+    reloading: Option<&ServiceRecipe>,
+    unit_reload: Option<&UnitReload>,
+    used: Option<&str>,
+) -> Option<Prover> {
+    let stepping = reloading.map(|recipe| recipe.name.as_str()).or_else(|| recipe_of(document.verify.as_deref()?));
+    let units = unit_reload.filter(|reload| !reload.is_for_user()).map_or(&[][..], |reload| &reload.units);
     let recipe = stepping.or(used.filter(|used| units.iter().any(|unit| unit.trim_end_matches(".service") == *used)))?;
     // The proof of units applies to all services.
     agent_recipes::prover(recipe).filter(|prover| *prover != Prover::Units)
