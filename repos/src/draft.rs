@@ -102,6 +102,7 @@ pub enum ApplyProblem {
 }
 
 /// New objects in memory on top of a store. Dereferences to a [`Reader`] that sees them.
+#[derive(derive_more::Deref)]
 pub struct Draft {
     reader: Reader,
 }
@@ -134,14 +135,6 @@ impl NewObjects {
         for id in self.order.drain(savepoint..) {
             self.objects.remove(&id);
         }
-    }
-}
-
-impl std::ops::Deref for Draft {
-    type Target = Reader;
-
-    fn deref(&self) -> &Reader {
-        &self.reader
     }
 }
 

@@ -13,22 +13,10 @@ use crate::reader::{Mode, ObjectKind, Reader, valid_entry};
 use crate::{Error, Oid, RepoPath, Result, tree};
 
 /// Why an edit failed. The caller knows the path.
-#[derive(Debug)]
+#[derive(Debug, derive_more::From)]
 pub(crate) enum EditError {
     Problem(ApplyProblem),
     Store(Error),
-}
-
-impl From<Error> for EditError {
-    fn from(err: Error) -> Self {
-        EditError::Store(err)
-    }
-}
-
-impl From<ApplyProblem> for EditError {
-    fn from(problem: ApplyProblem) -> Self {
-        EditError::Problem(problem)
-    }
 }
 
 pub(crate) struct TreeEditor<'a> {

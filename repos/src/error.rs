@@ -1,7 +1,7 @@
 //! The errors of this crate. Each names the object or file concerned.
 
+use std::io;
 use std::path::{Path, PathBuf};
-use std::{fmt, io};
 
 use crate::Oid;
 use crate::reader::ObjectKind;
@@ -99,30 +99,23 @@ pub enum PackError {
 }
 
 /// A quantity of a pack that has a limit.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, derive_more::Display)]
 pub enum PackMeasure {
+    #[display("size of the pack")]
     Size,
+    #[display("unpacked size")]
     UnpackedSize,
+    #[display("number of objects")]
     Objects,
+    #[display("size of an object")]
     ObjectSize,
+    #[display("depth of deltas")]
     DeltaDepth,
     /// Of the deltas below one object.
+    #[display("size of the deltas below an object")]
     DeltaSize,
+    #[display("memory for its deltas")]
     DeltaMemory,
-}
-
-impl fmt::Display for PackMeasure {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Size => "size of the pack",
-            Self::UnpackedSize => "unpacked size",
-            Self::Objects => "number of objects",
-            Self::ObjectSize => "size of an object",
-            Self::DeltaDepth => "depth of deltas",
-            Self::DeltaSize => "size of the deltas below an object",
-            Self::DeltaMemory => "memory for its deltas",
-        })
-    }
 }
 
 impl PackError {

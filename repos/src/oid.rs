@@ -13,7 +13,8 @@ use crate::gix;
 /// The id of an object: its SHA-1.
 ///
 /// Serialized as 40 hexadecimal digits in text formats and as 20 bytes in binary ones.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Debug)]
+#[debug("{self}")]
 pub struct Oid([u8; 20]);
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -57,12 +58,6 @@ impl fmt::Display for Oid {
         let mut text = [0u8; 40];
         hex::encode_to_slice(self.0, &mut text).map_err(|_| fmt::Error)?;
         f.write_str(std::str::from_utf8(&text).map_err(|_| fmt::Error)?)
-    }
-}
-
-impl fmt::Debug for Oid {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
     }
 }
 
@@ -145,25 +140,16 @@ impl AsRef<gix::hash::oid> for Oid {
 }
 
 /// The id of a pack: the checksum in its trailer.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, derive_more::Display, derive_more::Debug,
+)]
 #[serde(transparent)]
+#[debug("{self}")]
 pub struct PackId(pub Oid);
 
 impl PackId {
     pub fn file_name(&self, extension: &str) -> String {
         format!("pack-{}.{extension}", self.0)
-    }
-}
-
-impl fmt::Display for PackId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(&self.0, f)
-    }
-}
-
-impl fmt::Debug for PackId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(&self.0, f)
     }
 }
 

@@ -14,7 +14,8 @@ use crate::gix;
 ///
 /// Its text and serialized form is the path itself if that is UTF-8, and otherwise quoted as git quotes it:
 /// `"a\377b"`. A path that begins with a quotation mark is quoted as well, so the form is unambiguous.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Debug)]
+#[debug("{self}")]
 pub struct RepoPath(Vec<u8>);
 
 /// A path that cannot be part of a tree.
@@ -225,12 +226,6 @@ impl fmt::Display for RepoPath {
             Some(text) if !text.starts_with('"') => f.write_str(text),
             _ => f.write_str(&quote(&self.0)),
         }
-    }
-}
-
-impl fmt::Debug for RepoPath {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
     }
 }
 

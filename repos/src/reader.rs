@@ -29,8 +29,10 @@ use crate::tree;
 use crate::{Error, Oid, RepoPath, Result};
 
 /// The mode of a tree entry.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, derive_more::Display)]
 #[serde(rename_all = "lowercase")]
+// Six octal digits, as git prints a mode.
+#[display("{:06o}", self.to_git())]
 pub enum Mode {
     /// 100644.
     File,
@@ -165,13 +167,6 @@ impl Mode {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("“{0}” is not a mode: 100644, 100755 or 120000 is wanted")]
 pub struct ParseModeError(pub String);
-
-/// Six octal digits, as git prints a mode.
-impl fmt::Display for Mode {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:06o}", self.to_git())
-    }
-}
 
 impl std::str::FromStr for Mode {
     type Err = ParseModeError;

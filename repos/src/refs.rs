@@ -15,8 +15,9 @@ use crate::gix;
 pub type RefMap = BTreeMap<RefName, Oid>;
 
 /// The full name of a reference, like `refs/heads/main`.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, derive_more::Debug)]
 #[serde(try_from = "String", into = "String")]
+#[debug("{self}")]
 pub struct RefName(String);
 
 /// A name that git would not accept for a reference.
@@ -143,12 +144,6 @@ impl AsRef<str> for RefName {
 }
 
 impl fmt::Display for RefName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl fmt::Debug for RefName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
     }

@@ -18,19 +18,14 @@ impl Position {
 }
 
 /// A position in a named file.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, derive_more::Display)]
+// `file:line`, the form for annotations; the column is for editors and other programs.
+#[display("{file}:{}", at.line)]
 pub struct Location {
     /// As [`super::Files`] names it, such as `default/duravip.toml`.
     pub file: Arc<str>,
     #[serde(flatten)]
     pub at: Position,
-}
-
-impl fmt::Display for Location {
-    /// `file:line`, the form for annotations; the column is for editors and other programs.
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}:{}", self.file, self.at.line)
-    }
 }
 
 /// One step of a [`KeyPath`].
@@ -43,7 +38,7 @@ pub enum Segment {
 }
 
 /// The path from a document's root to one of its values: `vip."10.1.1.1".services[0]`.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default, derive_more::From)]
 pub struct KeyPath(Vec<Segment>);
 
 impl KeyPath {
@@ -79,12 +74,6 @@ impl KeyPath {
     /// True for the document itself.
     pub fn is_root(&self) -> bool {
         self.0.is_empty()
-    }
-}
-
-impl From<Vec<Segment>> for KeyPath {
-    fn from(segments: Vec<Segment>) -> Self {
-        Self(segments)
     }
 }
 

@@ -133,7 +133,8 @@ impl From<Mistake> for ec_wire::Mistake {
 }
 
 /// One or more mistakes as an error.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, derive_more::IntoIterator)]
+#[into_iterator(owned, ref)]
 pub struct Mistakes(Vec<Mistake>);
 
 /// Further mistakes are dropped: most follow from the first, and the others show up once those are corrected.
@@ -193,24 +194,6 @@ impl From<Vec<Mistake>> for Mistakes {
         let mut bounded = Self::new();
         bounded.extend(mistakes);
         bounded
-    }
-}
-
-impl IntoIterator for Mistakes {
-    type Item = Mistake;
-    type IntoIter = std::vec::IntoIter<Mistake>;
-
-    fn into_iter(self) -> Self::IntoIter {
-        self.0.into_iter()
-    }
-}
-
-impl<'a> IntoIterator for &'a Mistakes {
-    type Item = &'a Mistake;
-    type IntoIter = std::slice::Iter<'a, Mistake>;
-
-    fn into_iter(self) -> Self::IntoIter {
-        self.0.iter()
     }
 }
 

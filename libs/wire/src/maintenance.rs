@@ -2,7 +2,6 @@
 //! and each agent runs the command of its own machine.
 
 use std::collections::BTreeMap;
-use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
@@ -59,9 +58,10 @@ pub struct MaintainedNode {
 }
 
 /// What a maintenance does with one machine, in this order.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
+#[display(rename_all = "lowercase")]
 pub enum MaintenanceStep {
     /// Nothing has been done to it.
     #[default]
@@ -115,18 +115,5 @@ impl Maintenance {
     /// Returns the position of the machine whose turn it is.
     pub fn turn(&self) -> Option<usize> {
         self.nodes.iter().position(|node| node.step != MaintenanceStep::Done)
-    }
-}
-
-impl fmt::Display for MaintenanceStep {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Waiting => "waiting",
-            Self::Draining => "draining",
-            Self::Running => "running",
-            Self::Rebooting => "rebooting",
-            Self::Recovering => "recovering",
-            Self::Done => "done",
-        })
     }
 }

@@ -61,9 +61,10 @@ pub struct PoolTokenResponse {
 }
 
 /// Requests a name and a certificate for a new member. The pool's token authorizes it.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, derive_more::Debug)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
+#[debug("PoolEnrollRequest {{ .. }}")]
 pub struct PoolEnrollRequest {
     pub token: String,
     /// The certificate signing request.
@@ -170,11 +171,5 @@ fn has_problem(member: &NodeInfo) -> bool {
 impl fmt::Debug for PoolTokenResponse {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("PoolTokenResponse").field("pool", &self.pool).finish_non_exhaustive()
-    }
-}
-
-impl fmt::Debug for PoolEnrollRequest {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("PoolEnrollRequest").finish_non_exhaustive()
     }
 }

@@ -67,7 +67,8 @@ const SIZES_BYTES: [(&str, u64); 5] =
     [("TiB", 1 << 40), ("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10), ("B", 1)];
 
 /// A duration with its unit: `300ms`, `5s`, `10m`, `1h`, `30d`, `2w`, `1h30m`. At most about 584 years.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, derive_more::Debug)]
+#[debug("{self}")]
 pub struct HumanDuration(Duration);
 
 impl HumanDuration {
@@ -139,7 +140,8 @@ impl fmt::Display for HumanDuration {
 }
 
 /// A number of bytes with its unit: `512B`, `64KiB`, `1.5GiB`, `1MB`. A fraction of a byte is dropped.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, derive_more::Debug)]
+#[debug("{self}")]
 pub struct HumanSize(u64);
 
 impl HumanSize {
@@ -233,18 +235,6 @@ macro_rules! string_value {
 
 string_value!(HumanDuration, DURATION_EXPECTED);
 string_value!(HumanSize, SIZE_EXPECTED);
-
-impl fmt::Debug for HumanDuration {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
-    }
-}
-
-impl fmt::Debug for HumanSize {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
-    }
-}
 
 /// Parses a duration that may be longer than any [`HumanDuration`]. A day has 24 hours.
 pub fn parse_duration(text: &str) -> Option<Duration> {

@@ -18,17 +18,12 @@ pub struct RawHeartbeat {
 }
 
 /// Where and how often heartbeats are sent.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, derive_more::Debug)]
 pub struct Heartbeat {
     /// A secret: anyone who has it can hide an outage. `Debug` leaves it out.
+    #[debug(skip)]
     pub url: String,
     pub every: HumanDuration,
-}
-
-impl std::fmt::Debug for Heartbeat {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Heartbeat").field("every", &self.every).finish_non_exhaustive()
-    }
 }
 
 impl Heartbeat {

@@ -13,23 +13,31 @@ use super::values::{Pattern, ValueError, invalid, string_value};
 use crate::location::shortened;
 
 /// The source of a log's lines.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, derive_more::Display)]
 pub enum Input {
     /// A unix socket that accepts lines.
+    #[display("unix:{_0}")]
     Unix(PathPattern),
     /// Files that match a glob pattern.
+    #[display("file:{_0}")]
     File(PathPattern),
     /// A named pipe.
+    #[display("fifo:{_0}")]
     Fifo(PathPattern),
     /// Syslog datagrams.
+    #[display("syslog:udp://{_0}")]
     SyslogUdp(SocketAddr),
     /// Syslog over TCP.
+    #[display("syslog:tcp://{_0}")]
     SyslogTcp(SocketAddr),
     /// Syslog over TLS.
+    #[display("syslog:tls://{_0}")]
     SyslogTls(SocketAddr),
     /// A socket like `/dev/log`.
+    #[display("syslog:unix:{_0}")]
     SyslogUnix(PathPattern),
     /// systemd's journal.
+    #[display("journald")]
     Journald,
 }
 
@@ -98,21 +106,6 @@ fn syslog(rest: &str) -> Result<Input, ValueError> {
     }
 }
 
-impl fmt::Display for Input {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Unix(path) => write!(f, "unix:{path}"),
-            Self::File(path) => write!(f, "file:{path}"),
-            Self::Fifo(path) => write!(f, "fifo:{path}"),
-            Self::SyslogUdp(address) => write!(f, "syslog:udp://{address}"),
-            Self::SyslogTcp(address) => write!(f, "syslog:tcp://{address}"),
-            Self::SyslogTls(address) => write!(f, "syslog:tls://{address}"),
-            Self::SyslogUnix(path) => write!(f, "syslog:unix:{path}"),
-            Self::Journald => f.write_str("journald"),
-        }
-    }
-}
-
 string_value!(Input, "an input such as \"unix:/run/app.log\", \"file:/var/log/app/*.log\" or \"journald\"");
 
 /// The format in which a container runtime stores the output of containers.
@@ -127,11 +120,13 @@ pub enum ContainerFormat {
 }
 
 /// Which lines belong to one entry.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, derive_more::Display)]
 pub enum Multiline {
     /// Indented lines, and others that continue a stack trace, belong to the line before them.
+    #[display("auto")]
     Auto,
     /// An entry begins with a line that matches.
+    #[display("{_0}")]
     Start(Pattern),
 }
 
@@ -140,15 +135,6 @@ impl FromStr for Multiline {
 
     fn from_str(text: &str) -> Result<Self, ValueError> {
         if text == "auto" { Ok(Self::Auto) } else { text.parse().map(Self::Start) }
-    }
-}
-
-impl fmt::Display for Multiline {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Auto => f.write_str("auto"),
-            Self::Start(pattern) => write!(f, "{pattern}"),
-        }
     }
 }
 

@@ -41,17 +41,22 @@ pub enum TooLarge {
 }
 
 /// The protocol and address of a sink.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, derive_more::Display)]
 pub enum SinkUrl {
     /// NATS with JetStream; with TLS if the server requires it.
+    #[display("nats://{_0}")]
     Nats(HostPort),
     /// NATS with JetStream, always with TLS.
+    #[display("nats+tls://{_0}")]
     NatsTls(HostPort),
     /// Syslog over TLS (RFC 5425).
+    #[display("syslog+tls://{_0}")]
     SyslogTls(HostPort),
     /// An object store with the protocol of S3. The path is the bucket, and a prefix for all names.
+    #[display("s3+{_0}")]
     S3(HttpUrl),
     /// OpenTelemetry's protocol (OTLP) over HTTP.
+    #[display("otlp+{_0}")]
     Otlp(HttpUrl),
 }
 
@@ -142,18 +147,6 @@ impl FromStr for SinkUrl {
             )));
         };
         address.parse().map(kind)
-    }
-}
-
-impl fmt::Display for SinkUrl {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Nats(address) => write!(f, "nats://{address}"),
-            Self::NatsTls(address) => write!(f, "nats+tls://{address}"),
-            Self::SyslogTls(address) => write!(f, "syslog+tls://{address}"),
-            Self::S3(url) => write!(f, "s3+{url}"),
-            Self::Otlp(url) => write!(f, "otlp+{url}"),
-        }
     }
 }
 

@@ -65,14 +65,9 @@ impl Default for Outbound {
 }
 
 /// The URL of a proxy. It may have a password, so `Debug` leaves it out.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, derive_more::Debug)]
+#[debug("ProxyUrl(..)")]
 pub struct ProxyUrl(pub String);
-
-impl std::fmt::Debug for ProxyUrl {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_tuple("ProxyUrl").finish_non_exhaustive()
-    }
-}
 
 /// `[webhook]` as written.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]

@@ -101,7 +101,8 @@ impl fmt::Display for HostPort {
 string_value!(HostPort, "HOST:PORT such as \"127.0.0.1:25\"");
 
 /// A network in CIDR notation: `10.1.1.0/24`, `2001:db8::/64`. Host bits are zero.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Display)]
+#[display("{address}/{prefix_length}")]
 pub struct Network {
     address: IpAddr,
     prefix_length: u8,
@@ -181,7 +182,7 @@ fn check_canonical(text: &str, canonical: &str) -> Result<(), ValueError> {
 }
 
 /// A virtual address as the key of a table: `10.1.1.1`, `2001:db8::1`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Display)]
 pub struct Address(pub IpAddr);
 
 impl FromStr for Address {
@@ -195,24 +196,13 @@ impl FromStr for Address {
     }
 }
 
-impl fmt::Display for Address {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
-}
-
 string_value!(Address, "an IP address such as \"10.1.1.1\"");
-
-impl fmt::Display for Network {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.address, self.prefix_length)
-    }
-}
 
 string_value!(Network, "a block of addresses such as \"10.1.1.0/24\"");
 
 /// Permission bits in octal: `0640`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Display)]
+#[display("{_0:04o}")]
 pub struct FileMode(pub u32);
 
 impl FromStr for FileMode {
@@ -224,12 +214,6 @@ impl FromStr for FileMode {
             Ok(mode) if octal && mode <= 0o7777 => Ok(Self(mode)),
             _ => Err(invalid(format!("\"{}\" is not a file mode in octal such as \"0640\"", shortened(text)))),
         }
-    }
-}
-
-impl fmt::Display for FileMode {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:04o}", self.0)
     }
 }
 

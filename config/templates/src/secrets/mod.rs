@@ -86,7 +86,8 @@ impl RevealedBytes {
 }
 
 /// The secrets of one rendering.
-#[derive(Default)]
+#[derive(Default, derive_more::Debug)]
+#[debug("Printer(…)")]
 pub(super) struct Printer {
     /// Empty for a plan.
     values: BTreeMap<String, SecretBytes>,
@@ -96,12 +97,6 @@ pub(super) struct Printer {
     has_made_binary_text: Arc<AtomicBool>,
     /// What the markers stand for, in their order.
     forms: Mutex<Vec<Vec<u8>>>,
-}
-
-impl std::fmt::Debug for Printer {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Printer(…)")
-    }
 }
 
 impl Printer {

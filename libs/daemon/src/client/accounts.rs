@@ -2,7 +2,6 @@
 //! ecconfigd and caches the result.
 
 use std::collections::HashMap;
-use std::fmt;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -24,9 +23,12 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 type Cache = HashMap<[u8; 32], (Instant, Option<Whoami>)>;
 
 /// Authenticates clients with ecconfigd.
+#[derive(derive_more::Debug)]
 pub struct Accounts {
+    #[debug(skip)]
     servers: ApiClient,
     identity: Arc<ReloadingIdentity>,
+    #[debug(skip)]
     cache: Mutex<Cache>,
 }
 
@@ -59,11 +61,5 @@ impl Accounts {
         }
         cache.insert(key, (Instant::now(), whoami.clone()));
         Ok(whoami)
-    }
-}
-
-impl fmt::Debug for Accounts {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Accounts").field("identity", &self.identity).finish_non_exhaustive()
     }
 }

@@ -73,16 +73,16 @@ const LOST_AFTER: Duration = Duration::from_secs(30);
 const PROBLEM_LIMIT_BYTES: u64 = 4 << 20;
 
 /// How a client authenticates.
-#[derive(Clone, Default)]
+#[derive(Clone, Default, derive_more::Debug)]
 pub enum Credentials {
     #[default]
     None,
-    Basic {
-        username: String,
-        password: Zeroizing<String>,
-    },
+    #[debug("Basic({username})")]
+    Basic { username: String, password: Zeroizing<String> },
+    #[debug("Bearer(…)")]
     Bearer(Zeroizing<String>),
     /// The node's current certificate.
+    #[debug("Identity({})", _0.current().node())]
     Identity(Arc<ReloadingIdentity>),
 }
 
@@ -132,17 +132,6 @@ impl Credentials {
             .map_err(|_| ClientError::Setup { what: "credentials", why: "they contain a line break".into() })?;
         value.set_sensitive(true);
         Ok(Some(value))
-    }
-}
-
-impl std::fmt::Debug for Credentials {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::None => f.write_str("None"),
-            Self::Basic { username, .. } => write!(f, "Basic({username})"),
-            Self::Bearer(_) => f.write_str("Bearer(…)"),
-            Self::Identity(identity) => write!(f, "Identity({})", identity.current().node()),
-        }
     }
 }
 

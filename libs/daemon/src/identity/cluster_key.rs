@@ -5,7 +5,6 @@
 //! encryption use the same code as with the cluster's CA. Every holder of the key can be a member under any
 //! name.
 
-use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,7 +29,8 @@ const ED25519_PKCS8: [u8; 16] = [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65,
 
 /// 32 bytes, which are the same on all members; the file has them as 64 hex digits. `Debug` does not show
 /// them.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("ClusterKey(…)")]
 pub struct ClusterKey(Zeroizing<[u8; 32]>);
 
 impl ClusterKey {
@@ -93,12 +93,6 @@ impl ClusterKey {
         params.subject_alt_names = vec![SanType::URI(ia5(&uri_of_cluster(&cluster_id))?)];
         let certificate = params.self_signed(&key).map_err(IdentityError::crypto("sign the members' CA"))?;
         Ca::from_pem(&certificate.pem(), &Zeroizing::new(key.serialize_pem()))
-    }
-}
-
-impl fmt::Debug for ClusterKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("ClusterKey(…)")
     }
 }
 

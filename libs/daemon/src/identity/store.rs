@@ -50,6 +50,8 @@ pub struct Identity {
 }
 
 /// A new private key with its certificate request. Only [`KeyRequest::csr_pem`] is sent to the CA.
+#[derive(derive_more::Debug)]
+#[debug("KeyRequest {{ .. }}")]
 pub struct KeyRequest {
     key_pem: Zeroizing<String>,
     csr_pem: String,
@@ -300,12 +302,6 @@ impl Identity {
 impl std::fmt::Debug for Identity {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Identity").field("peer", &self.peer).finish_non_exhaustive()
-    }
-}
-
-impl std::fmt::Debug for KeyRequest {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("KeyRequest").finish_non_exhaustive()
     }
 }
 

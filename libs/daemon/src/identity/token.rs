@@ -44,7 +44,8 @@ pub struct JoinToken {
 }
 
 /// The secret of a token, which `Debug` does not show.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("TokenSecret(…)")]
 pub struct TokenSecret(Zeroizing<[u8; 20]>);
 
 /// What a token is restricted to.
@@ -73,12 +74,6 @@ impl TokenSecret {
     /// name.
     pub fn sha256_for(&self, node: &str) -> [u8; 32] {
         Sha256::new().chain_update(self.0.as_slice()).chain_update(node).finalize().into()
-    }
-}
-
-impl fmt::Debug for TokenSecret {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("TokenSecret(…)")
     }
 }
 

@@ -3,7 +3,6 @@
 //!
 //! A second SIGTERM or SIGINT during the drain ends it at once.
 
-use std::fmt;
 use std::future::Future;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -26,53 +25,37 @@ pub(crate) fn was_signalled() -> bool {
 }
 
 /// What requested the shutdown.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, derive_more::Display)]
 pub enum Reason {
+    #[display("SIGTERM")]
     Terminate,
     /// SIGINT, usually from Ctrl-C.
+    #[display("SIGINT")]
     Interrupt,
     /// The program itself.
+    #[display("requested by the program")]
     Requested,
 }
 
-impl fmt::Display for Reason {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Terminate => "SIGTERM",
-            Self::Interrupt => "SIGINT",
-            Self::Requested => "requested by the program",
-        })
-    }
-}
-
 /// The result of a drain.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, derive_more::Display)]
 #[must_use]
 pub enum Drained {
     /// All tracked tasks finished.
+    #[display("all tasks finished")]
     Clean,
     /// The drain timed out.
+    #[display("the deadline passed with {unfinished} unfinished tasks")]
     DeadlinePassed {
         /// The number of tasks that were still running.
         unfinished: usize,
     },
     /// A second signal ended the drain.
+    #[display("a second signal ended the shutdown with {unfinished} unfinished tasks")]
     Hurried {
         /// The number of tasks that were still running.
         unfinished: usize,
     },
-}
-
-impl fmt::Display for Drained {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Clean => f.write_str("all tasks finished"),
-            Self::DeadlinePassed { unfinished } => write!(f, "the deadline passed with {unfinished} unfinished tasks"),
-            Self::Hurried { unfinished } => {
-                write!(f, "a second signal ended the shutdown with {unfinished} unfinished tasks")
-            }
-        }
-    }
 }
 
 /// The shutdown state of a process, shared by its parts. Cheap to clone.

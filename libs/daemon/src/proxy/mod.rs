@@ -54,16 +54,18 @@ pub fn current() -> Option<Arc<Proxy>> {
 }
 
 /// A proxy as an option or a file names it.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, derive_more::Debug)]
 pub struct ProxySetting {
     /// It may have a password, or be [`NONE`].
+    #[debug(skip)]
     pub url: String,
     /// Its first line replaces the password of the URL.
     pub password_file: Option<PathBuf>,
 }
 
 /// A validated proxy. `Display` and `Debug` leave out the password.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, derive_more::Debug)]
+#[debug("{self}")]
 pub struct Proxy {
     /// `host:port`.
     authority: String,
@@ -276,18 +278,6 @@ impl fmt::Display for Proxy {
             "" => write!(f, "http://{}", self.authority),
             user => write!(f, "http://{user}@{}", self.authority),
         }
-    }
-}
-
-impl fmt::Debug for Proxy {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
-    }
-}
-
-impl fmt::Debug for ProxySetting {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ProxySetting").field("password_file", &self.password_file).finish_non_exhaustive()
     }
 }
 

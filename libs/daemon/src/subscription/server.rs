@@ -53,17 +53,13 @@ struct Blob {
 }
 
 /// A target could not be fetched.
+#[derive(derive_more::From)]
 enum FetchError {
     /// No server is available, or a server refused a request.
+    #[from]
     Client(ClientError),
     /// The files are not a valid configuration.
     Invalid(String),
-}
-
-impl From<ClientError> for FetchError {
-    fn from(error: ClientError) -> Self {
-        Self::Client(error)
-    }
 }
 
 impl From<ConfError> for FetchError {

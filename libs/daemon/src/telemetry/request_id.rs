@@ -7,7 +7,8 @@ use std::sync::Arc;
 const MAX_LENGTH: usize = 64;
 
 /// The id of a request: 16 random hex digits, or the client's.
-#[derive(Clone, PartialEq, Eq, Hash)]
+#[derive(Clone, PartialEq, Eq, Hash, derive_more::Debug)]
+#[debug("{self}")]
 pub struct RequestId(Arc<str>);
 
 impl RequestId {
@@ -39,12 +40,6 @@ impl RequestId {
 }
 
 impl fmt::Display for RequestId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl fmt::Debug for RequestId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
     }

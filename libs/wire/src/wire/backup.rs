@@ -1,13 +1,11 @@
 //! Backups.
 
-use std::fmt;
-
 use serde::{Deserialize, Serialize};
 
 use super::EntryRange;
 
 /// Asks for a backup, encrypted to public keys of age or to a passphrase.
-#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize, derive_more::Debug)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct BackupRequest {
@@ -15,16 +13,12 @@ pub struct BackupRequest {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub recipients: Vec<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[debug(skip)]
     pub passphrase: Option<String>,
     /// Take it also if the servers have no majority: of what this server has.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[debug(skip)]
     pub without_quorum: bool,
-}
-
-impl fmt::Debug for BackupRequest {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("BackupRequest").field("recipients", &self.recipients).finish_non_exhaustive()
-    }
 }
 
 /// The header of a backup's response: a [`BackupInfo`] as JSON.

@@ -135,17 +135,12 @@ pub struct NodeFailure {
 }
 
 /// The revision that a failure is attributed to.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+#[display("r{revision} of {repo}")]
 pub struct BlamedRevision {
     pub repo: String,
     pub revision: u64,
-}
-
-impl fmt::Display for BlamedRevision {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "r{} of {}", self.revision, self.repo)
-    }
 }
 
 impl From<FailureCause> for NodeFailure {

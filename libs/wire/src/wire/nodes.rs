@@ -1,7 +1,6 @@
 //! Nodes, their reports, and the members of the Raft group.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
@@ -12,9 +11,10 @@ use crate::pools::PoolMembership;
 use crate::units::HumanDuration;
 
 /// The role of a node in the cluster.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, derive_more::Display)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
+#[display(rename_all = "lowercase")]
 pub enum NodeRole {
     /// Runs ecconfigd and is a voter of the Raft group.
     Voter,
@@ -22,16 +22,6 @@ pub enum NodeRole {
     Learner,
     /// Has a working copy only.
     Client,
-}
-
-impl fmt::Display for NodeRole {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Voter => "voter",
-            Self::Learner => "learner",
-            Self::Client => "client",
-        })
-    }
 }
 
 /// A node, as defined by the replicated state and `global/cluster.toml`.

@@ -22,7 +22,8 @@ pub const UNFOLLOWED_BRANCH: &str = "no node follows the branch";
 pub const PUSH_OVER_LIMIT: &str = "the push has more than ";
 
 /// The machine of a node's agent, as the servers store it with the node's condition.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, derive_more::Display)]
+#[display("{host} at {address}")]
 pub struct ReportingMachine<'a> {
     pub host: &'a str,
     pub address: &'a str,
@@ -31,12 +32,6 @@ pub struct ReportingMachine<'a> {
 impl<'a> ReportingMachine<'a> {
     pub fn of(text: &'a str) -> Option<Self> {
         text.rsplit_once(" at ").map(|(host, address)| Self { host, address })
-    }
-}
-
-impl fmt::Display for ReportingMachine<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} at {}", self.host, self.address)
     }
 }
 

@@ -17,9 +17,10 @@ pub struct Head {
 }
 
 /// A reference to a revision: `47`, `r47`, or a commit id of at least seven hex digits.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, derive_more::From)]
 pub enum RevisionSpec {
     /// A revision number.
+    #[from]
     Number(u64),
     /// A commit id or an unambiguous prefix, in lower case.
     Commit(String),
@@ -78,12 +79,6 @@ impl fmt::Display for RevisionSpec {
             Self::Number(number) => write!(f, "{number}"),
             Self::Commit(id) => f.write_str(id),
         }
-    }
-}
-
-impl From<u64> for RevisionSpec {
-    fn from(number: u64) -> Self {
-        Self::Number(number)
     }
 }
 

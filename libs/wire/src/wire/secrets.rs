@@ -91,35 +91,25 @@ pub struct SecretUse {
 }
 
 /// A value that is text. It has the same JSON as [`SecretBytes`] with that text.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, derive_more::Debug)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
+#[debug("SecretValue(…)")]
 pub struct SecretValue {
     /// The text.
     pub value: String,
 }
 
-impl fmt::Debug for SecretValue {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("SecretValue(…)")
-    }
-}
-
 /// Any value, on its way to a voter or to a node.
-#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize, derive_more::Debug)]
 #[serde(into = "EncodedSecret", try_from = "EncodedSecret")]
+#[debug("SecretBytes(…)")]
 pub struct SecretBytes(pub Vec<u8>);
 
 impl SecretBytes {
     /// `None` if the value is not UTF-8.
     pub fn as_text(&self) -> Option<&str> {
         std::str::from_utf8(&self.0).ok()
-    }
-}
-
-impl fmt::Debug for SecretBytes {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("SecretBytes(…)")
     }
 }
 

@@ -15,8 +15,9 @@ pub const DEFAULT_PORT: u16 = 2027;
 /// scheme and port, the port is 2027. The URL of a repository, such as `https://host:port/default.git`, names its server.
 ///
 /// With `#NODE` at its end, the server's certificate has to be that of this node, and need not contain the host.
-#[derive(Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Hash, Serialize, Deserialize, derive_more::Debug)]
 #[serde(try_from = "String", into = "String")]
+#[debug("{self}")]
 pub struct ServerUrl(Url);
 
 impl ServerUrl {
@@ -121,12 +122,6 @@ impl From<ServerUrl> for String {
 }
 
 impl fmt::Display for ServerUrl {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.as_str())
-    }
-}
-
-impl fmt::Debug for ServerUrl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.as_str())
     }

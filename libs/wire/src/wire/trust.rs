@@ -153,24 +153,16 @@ impl Default for NodeTokenRequest {
 }
 
 /// A one-time token. It cannot be retrieved again.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, derive_more::Debug)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct NodeTokenResponse {
     /// The token, which includes the CA's fingerprint.
+    #[debug(skip)]
     pub token: String,
     /// The subcluster that it is valid for.
     pub subcluster: String,
     /// The time of expiry.
     pub expires: String,
-}
-
-impl fmt::Debug for NodeTokenResponse {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("NodeTokenResponse")
-            .field("subcluster", &self.subcluster)
-            .field("expires", &self.expires)
-            .finish_non_exhaustive()
-    }
 }
 
 /// Creates an API token for the caller.
@@ -204,7 +196,7 @@ pub struct TokenRequest {
 pub const LOGIN_TOKEN_PREFIX: &str = "eccfg on ";
 
 /// A new API token. It cannot be retrieved again.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, derive_more::Debug)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct TokenCreated {
     /// The id for listing and revoking the token.
@@ -212,31 +204,22 @@ pub struct TokenCreated {
     /// A description of its purpose.
     pub name: String,
     /// The token itself.
+    #[debug(skip)]
     pub token: String,
     /// The time of expiry.
+    #[debug(skip)]
     pub expires: String,
-}
-
-impl fmt::Debug for TokenCreated {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("TokenCreated").field("id", &self.id).field("name", &self.name).finish_non_exhaustive()
-    }
 }
 
 /// A secret that logs its user in to the console once.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, derive_more::Debug)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct LoginLink {
     /// Belongs behind `https://SERVER/login#`.
+    #[debug(skip)]
     pub secret: String,
     /// The time of expiry.
     pub expires: String,
-}
-
-impl fmt::Debug for LoginLink {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("LoginLink").field("expires", &self.expires).finish_non_exhaustive()
-    }
 }
 
 /// An API token without its secret.
@@ -268,21 +251,16 @@ pub struct TokenInfo {
 }
 
 /// Changes the caller's own password.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, derive_more::Debug)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
+#[debug("PasswordRequest {{ .. }}")]
 pub struct PasswordRequest {
     /// The new password.
     pub password: String,
     /// Also revokes all tokens of the account.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub end_tokens: bool,
-}
-
-impl fmt::Debug for PasswordRequest {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("PasswordRequest").finish_non_exhaustive()
-    }
 }
 
 /// The type of an authenticated caller.

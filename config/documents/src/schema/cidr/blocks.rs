@@ -1,6 +1,5 @@
 //! The keys of `cidr.toml` that block addresses: the alarms of series, and `[blocked]`.
 
-use std::fmt;
 use std::str::FromStr;
 
 use ec_blocks::{Block, BlockError};
@@ -48,7 +47,7 @@ pub enum Across {
 }
 
 /// An address or a block: `192.0.2.7`, `192.0.2.0/24`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, derive_more::Display)]
 pub struct AddressBlock(pub Block);
 
 impl FromStr for AddressBlock {
@@ -56,12 +55,6 @@ impl FromStr for AddressBlock {
 
     fn from_str(text: &str) -> Result<Self, ValueError> {
         text.parse().map(Self).map_err(|error: BlockError| invalid(error.to_string()))
-    }
-}
-
-impl fmt::Display for AddressBlock {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
     }
 }
 

@@ -175,7 +175,8 @@ impl Cidr {
 }
 
 /// A sliding window in memory: `300,6` has six windows of 300 seconds.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, derive_more::Display)]
+#[display("{window_s},{windows}")]
 pub struct Monitor {
     /// The length of each window in seconds.
     pub window_s: u32,
@@ -206,12 +207,6 @@ impl FromStr for Monitor {
             return Err(invalid(format!("a window has 1 to 86400 seconds, and there are 1 to {MAX_WINDOWS} of them")));
         }
         Ok(Self { window_s, windows })
-    }
-}
-
-impl fmt::Display for Monitor {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{},{}", self.window_s, self.windows)
     }
 }
 
