@@ -6,7 +6,6 @@
 //! name from a higher source than a token disables the token. Nothing here prompts or connects; that is done
 //! by [`crate::connect`], so that every combination can be tested as a value.
 
-use std::fmt;
 use std::path::{Path, PathBuf};
 
 use config_documents::schema::eccfg::Eccfg;
@@ -27,7 +26,8 @@ pub(crate) const LOGIN_VARIABLES: [&str; 5] =
     [USERNAME_VARIABLE, PASSWORD_VARIABLE, PASSWORD_FILE_VARIABLE, TOKEN_VARIABLE, TOKEN_FILE_VARIABLE];
 
 /// A password or token. `Debug` does not show it.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, derive_more::Debug)]
+#[debug("Secret(…)")]
 pub struct Secret(String);
 
 impl Secret {
@@ -38,12 +38,6 @@ impl Secret {
     /// The secret itself, to be sent.
     pub fn expose(&self) -> &str {
         &self.0
-    }
-}
-
-impl fmt::Debug for Secret {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Secret(…)")
     }
 }
 

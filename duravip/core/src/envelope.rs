@@ -35,18 +35,13 @@ const BYTES: u8 = 2;
 const WINDOW: u64 = 128;
 
 /// A shared secret: the cluster key, or one that two nodes derived over TLS.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("Key(…)")]
 pub struct Key([u8; 32]);
 
 impl Key {
     pub fn new(bytes: [u8; 32]) -> Self {
         Self(bytes)
-    }
-}
-
-impl std::fmt::Debug for Key {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Key(…)")
     }
 }
 

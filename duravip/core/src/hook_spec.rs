@@ -1,7 +1,6 @@
 //! What the core knows of hooks: their configuration, and what it exchanges with the daemon that runs them.
 
 use std::collections::BTreeSet;
-use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -80,21 +79,12 @@ impl HookConfig {
     }
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, derive_more::Display)]
+#[display(rename_all = "snake_case")]
 pub enum HookEvent {
     Acquired,
     BeforeRelease,
     Released,
-}
-
-impl fmt::Display for HookEvent {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Acquired => "acquired",
-            Self::BeforeRelease => "before_release",
-            Self::Released => "released",
-        })
-    }
 }
 
 /// One period in which this member owns a subject, until its `released` has run. It survives restarts, and has

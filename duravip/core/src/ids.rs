@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 /// A member's number. Every node derives it from the name alone, so members need not agree on a numbering.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, derive_more::Debug)]
+#[debug("{self}")]
 pub struct MemberId(pub u64);
 
 impl MemberId {
@@ -26,12 +27,6 @@ impl fmt::Display for MemberId {
     }
 }
 
-impl fmt::Debug for MemberId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
-    }
-}
-
 /// Number of a daemon process of a member (SWIM's incarnation number). A restart increases it even when the
 /// disk was lost: the daemon takes the larger of "stored + 1" and the wall clock in milliseconds.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize)]
@@ -39,7 +34,11 @@ pub struct Incarnation(pub u64);
 
 /// A Raft term. The leader's id is part of it, so that two leaders with the same term number (possible only
 /// after a majority lost its disks) are never confused.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, derive_more::Display, derive_more::Debug,
+)]
+#[display("{number}@{leader}")]
+#[debug("{self}")]
 pub struct Term {
     pub number: u64,
     pub leader: MemberId,
@@ -47,7 +46,11 @@ pub struct Term {
 
 /// Version of the ownership table. Only the leader of a term creates versions in that term, so equal versions
 /// mean equal tables.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, derive_more::Display, derive_more::Debug,
+)]
+#[display("{}.{step}", term.number)]
+#[debug("{self}")]
 pub struct Version {
     pub term: Term,
     /// Counts within the term; step 0 is the table that the leader inherited.
@@ -62,30 +65,6 @@ impl Version {
 impl Default for Version {
     fn default() -> Self {
         Self::ZERO
-    }
-}
-
-impl fmt::Display for Term {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}@{}", self.number, self.leader)
-    }
-}
-
-impl fmt::Debug for Term {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
-    }
-}
-
-impl fmt::Display for Version {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{}", self.term.number, self.step)
-    }
-}
-
-impl fmt::Debug for Version {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
     }
 }
 
@@ -111,7 +90,8 @@ impl FencingNumber {
 
 /// Identifies a configuration. Revisions are ordered, so that a leader that lags behind never rolls the table
 /// back.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize, derive_more::Debug)]
+#[debug("r{revision}")]
 pub struct ConfigId {
     /// Increases with every change. A plain directory has no revisions: there it is 0, and any other content
     /// may replace it.
@@ -126,11 +106,5 @@ impl ConfigId {
     /// Whether the leader may adopt this configuration in place of `other`.
     pub fn can_replace(self, other: Self) -> bool {
         self != other && self.revision >= other.revision
-    }
-}
-
-impl fmt::Debug for ConfigId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "r{}", self.revision)
     }
 }

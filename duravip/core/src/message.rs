@@ -7,7 +7,6 @@
 //! Times are durations, never points in time.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -378,61 +377,47 @@ pub(crate) fn or_default<'de, D: Deserializer<'de>, T: Deserialize<'de> + Defaul
 /// Why a member that can hold an address may not reach its clients. A member without an impairment gets the
 /// address; if there is none, the one with the least does. In the order of severity; the last two
 /// concern only the owner, and no other member could do better.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize, derive_more::Display)]
 pub enum Impairment {
     /// Its interface has come back, and has not been up for `mature` yet. Or its agent stops a service.
+    #[display("its interface has been up only for a moment, or its agent stops a service")]
     Returned,
     /// It may not send announcements, so clients keep the previous owner's hardware address for a while.
+    #[display("it may not send announcements (CAP_NET_RAW)")]
     Unannounced,
     /// No host answers on the interface.
+    #[display("no host answers on its interface")]
     Silent,
     /// The node has neither an address nor a route in the network of the address, so replies do not arrive.
+    #[display("it has no address in that network, and no route to it")]
     NoRoute,
     /// The network drops frames from the address, and carries those of the node's own.
+    #[display("the network drops what it sends from there (port security, ARP inspection)")]
     Filtered,
     /// Another host answers for the address, too.
+    #[display("another host answers for the address, too")]
     Shared,
 }
 
-impl fmt::Display for Impairment {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Returned => "its interface has been up only for a moment, or its agent stops a service",
-            Self::Unannounced => "it may not send announcements (CAP_NET_RAW)",
-            Self::Silent => "no host answers on its interface",
-            Self::NoRoute => "it has no address in that network, and no route to it",
-            Self::Filtered => "the network drops what it sends from there (port security, ARP inspection)",
-            Self::Shared => "another host answers for the address, too",
-        })
-    }
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize, derive_more::Display)]
 pub enum Unservable {
     /// Its configuration lacks the address.
+    #[display("its configuration does not have it")]
     Unknown,
+    #[display("the interface is missing or down")]
     NoInterface,
     /// The interface has no address of the same family.
+    #[display("the interface has no address of that family")]
     NoSubnet,
     /// It is a primary address of the node itself.
+    #[display("it is the node's own address")]
     OwnAddress,
     /// The kernel rejected it.
+    #[display("its kernel refused it")]
     Refused,
     /// A host outside the cluster answers for it.
+    #[display("another host answers for it")]
     Conflict,
-}
-
-impl fmt::Display for Unservable {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Unknown => "its configuration does not have it",
-            Self::NoInterface => "the interface is missing or down",
-            Self::NoSubnet => "the interface has no address of that family",
-            Self::OwnAddress => "it is the node's own address",
-            Self::Refused => "its kernel refused it",
-            Self::Conflict => "another host answers for it",
-        })
-    }
 }
 
 /// How two members' configurations differ on an address.

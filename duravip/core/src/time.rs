@@ -6,7 +6,8 @@ use std::ops::{Add, Sub};
 use std::time::Duration;
 
 /// A point on this node's clock (CLOCK_BOOTTIME, which keeps counting during suspend).
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, derive_more::Debug)]
+#[debug("{self}")]
 pub struct Time(Duration);
 
 impl Time {
@@ -43,12 +44,6 @@ impl Sub<Duration> for Time {
     type Output = Self;
     fn sub(self, span: Duration) -> Self {
         Self(self.0.saturating_sub(span))
-    }
-}
-
-impl fmt::Debug for Time {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
     }
 }
 

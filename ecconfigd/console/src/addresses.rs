@@ -4,7 +4,6 @@ mod one;
 mod orders;
 
 use std::collections::BTreeMap;
-use std::ops::Deref;
 use std::sync::Arc;
 
 use axum::response::Response;
@@ -48,10 +47,11 @@ pub(super) struct Assignments {
 }
 
 /// A part of a member's answer.
-#[derive(Debug)]
+#[derive(Debug, derive_more::Deref)]
 pub(super) struct Reported<T> {
     /// The member that has answered, and takes commands about the item.
     via: String,
+    #[deref]
     item: T,
 }
 
@@ -66,14 +66,6 @@ impl Vip {
             answers::AddressState::Unsafe => Tone::Warn,
             _ => Tone::Bad,
         }
-    }
-}
-
-impl<T> Deref for Reported<T> {
-    type Target = T;
-
-    fn deref(&self) -> &T {
-        &self.item
     }
 }
 

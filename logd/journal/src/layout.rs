@@ -66,7 +66,8 @@ const SUBSCRIBER_MAGIC: &[u8; 8] = b"ECJRNSUB";
 const TAIL_MAGIC: &[u8; 8] = b"ECJRNEND";
 
 /// Identifies a journal. A journal that lost its segments gets a new one.
-#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, derive_more::Debug)]
+#[debug("{self}")]
 pub struct Uuid(pub [u8; 16]);
 
 impl Uuid {
@@ -87,12 +88,6 @@ impl std::fmt::Display for Uuid {
             write!(f, "{byte:02x}")?;
         }
         Ok(())
-    }
-}
-
-impl std::fmt::Debug for Uuid {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        std::fmt::Display::fmt(self, f)
     }
 }
 

@@ -1,6 +1,5 @@
 //! Options of a journal, and the events that it reports.
 
-use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,10 +29,12 @@ pub enum AtLimit {
 
 pub type Listener = Arc<dyn Fn(&Event) + Send + Sync>;
 
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
 pub struct Options {
     /// The program and node that a lock error of another process names.
+    #[debug(skip)]
     pub program: String,
+    #[debug(skip)]
     pub node: String,
     /// The default for appends.
     pub durability: Durability,
@@ -47,9 +48,11 @@ pub struct Options {
     pub retention: Retention,
     /// With `Fast`: how long written records wait for the sync by the journal's background thread. Without
     /// it, only [`Journal::sync`](crate::Journal::sync), safe appends and new segments sync.
+    #[debug(skip)]
     pub sync_delay: Option<Duration>,
     /// Called for events that deserve a log line or a metric. It runs on a writer's thread with locks held,
     /// so it must be fast and must not call the journal.
+    #[debug(skip)]
     pub on_event: Option<Listener>,
 }
 
@@ -66,18 +69,6 @@ impl Default for Options {
             sync_delay: Some(Duration::from_millis(5)),
             on_event: None,
         }
-    }
-}
-
-impl fmt::Debug for Options {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Options")
-            .field("durability", &self.durability)
-            .field("segment_bytes", &self.segment_bytes)
-            .field("max_backlog_bytes", &self.max_backlog_bytes)
-            .field("at_limit", &self.at_limit)
-            .field("retention", &self.retention)
-            .finish_non_exhaustive()
     }
 }
 

@@ -42,14 +42,9 @@ struct App {
 }
 
 /// The routes, ready to serve connections.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("Http")]
 pub struct Http(Router);
-
-impl std::fmt::Debug for Http {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Http")
-    }
-}
 
 impl Http {
     /// Serves nodes, and the accounts of the cluster.

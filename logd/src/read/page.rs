@@ -1,7 +1,6 @@
 //! A bounded page of lines, for clients that are not on this machine.
 
 use std::collections::VecDeque;
-use std::ops::{Deref, DerefMut};
 use std::time::{Duration, Instant};
 
 use config_documents::schema::logd::PathPattern;
@@ -50,7 +49,7 @@ pub struct Search<'a> {
 }
 
 /// A line of a page.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, derive_more::Deref, derive_more::DerefMut)]
 #[serde(transparent)]
 pub struct Row(answers::Line);
 
@@ -75,20 +74,6 @@ impl Row {
     pub fn of(time_us: u64, node: &str, text: &[u8]) -> Self {
         let line = String::from_utf8_lossy(text).into_owned();
         Self(answers::Line { time: rfc3339_local(time_us), node: node.into(), line, context: false, after_gap: false })
-    }
-}
-
-impl Deref for Row {
-    type Target = answers::Line;
-
-    fn deref(&self) -> &answers::Line {
-        &self.0
-    }
-}
-
-impl DerefMut for Row {
-    fn deref_mut(&mut self) -> &mut answers::Line {
-        &mut self.0
     }
 }
 

@@ -27,17 +27,22 @@ impl<T> Spanned<T> {
     }
 }
 
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, PartialEq, derive_more::Display)]
 pub enum Statement {
     /// `show available`
+    #[display("show available")]
     Available,
     /// `show count for …`
+    #[display("{_0}")]
     Count(Box<CountQuery>),
     /// `explain show count for …`: executes the query and reports what it read.
+    #[display("explain {_0}")]
     Explain(Box<CountQuery>),
     /// `cache details`
+    #[display("cache details")]
     CacheDetails,
     /// `help`
+    #[display("help")]
     Help,
 }
 
@@ -103,11 +108,13 @@ pub struct ListClause {
     pub names: ListNames,
 }
 
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, PartialEq, derive_more::Display)]
 pub enum ListNames {
     /// `lists`
+    #[display("lists")]
     All,
     /// `list NAME`
+    #[display("list {}", _0.value)]
     One(Spanned<String>),
 }
 
@@ -127,13 +134,16 @@ impl SeriesList {
     }
 }
 
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, PartialEq, derive_more::Display)]
 pub enum DateRange {
     /// `from D to D`
+    #[display("from {_0} to {_1}")]
     FromTo(Moment, Moment),
     /// `on D`
+    #[display("on {_0}")]
     On(Moment),
     /// `since D`
+    #[display("since {_0}")]
     Since(Moment),
 }
 
@@ -163,18 +173,6 @@ pub enum Order {
     Cidr,
     /// `order by count`: by the first column, descending.
     Count,
-}
-
-impl fmt::Display for Statement {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Available => f.write_str("show available"),
-            Self::Count(query) => write!(f, "{query}"),
-            Self::Explain(query) => write!(f, "explain {query}"),
-            Self::CacheDetails => f.write_str("cache details"),
-            Self::Help => f.write_str("help"),
-        }
-    }
 }
 
 impl fmt::Display for CountQuery {
@@ -233,31 +231,12 @@ impl fmt::Display for CountQuery {
     }
 }
 
-impl fmt::Display for ListNames {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::All => f.write_str("lists"),
-            Self::One(name) => write!(f, "list {}", name.value),
-        }
-    }
-}
-
 impl fmt::Display for SeriesList {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let names: Vec<&str> = self.names().iter().map(|name| name.value.as_str()).collect();
         match self {
             Self::Union(_) => write!(f, "union({})", names.join(", ")),
             Self::List(_) => f.write_str(&names.join(", ")),
-        }
-    }
-}
-
-impl fmt::Display for DateRange {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::FromTo(from, to) => write!(f, "from {from} to {to}"),
-            Self::On(day) => write!(f, "on {day}"),
-            Self::Since(from) => write!(f, "since {from}"),
         }
     }
 }

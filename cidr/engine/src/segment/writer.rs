@@ -20,17 +20,12 @@ pub(crate) const LEVELS_V6: [u8; 2] = [64, 48];
 /// Limit of the sum of all absolute counts, in a packed segment per part, so that all range sums are exact.
 const MAX_TOTAL: u128 = 1 << 62;
 
-#[derive(Debug)]
+#[derive(Debug, derive_more::From)]
 pub(crate) enum WriteError {
+    #[from]
     Io(io::Error),
     /// The counts exceed [`MAX_TOTAL`].
     TooLarge,
-}
-
-impl From<io::Error> for WriteError {
-    fn from(error: io::Error) -> Self {
-        Self::Io(error)
-    }
 }
 
 /// Tracks the offset in the output.

@@ -23,7 +23,8 @@ const MAX_QUEUED: usize = 64;
 pub const MAX_PASSWORD_BYTES: usize = 256;
 
 /// A password that is wiped from memory when dropped and never printed.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("Secret(…)")]
 pub struct Secret(Zeroizing<String>);
 
 impl Secret {
@@ -34,12 +35,6 @@ impl Secret {
     /// The plain text, for comparing and hashing.
     pub fn expose(&self) -> &str {
         &self.0
-    }
-}
-
-impl fmt::Debug for Secret {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Secret(…)")
     }
 }
 

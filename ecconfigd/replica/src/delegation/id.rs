@@ -1,14 +1,14 @@
 //! The id of a command.
 
-use std::fmt;
 use std::str::FromStr;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
 
 /// Names a command, and the server that keeps its answers. Ids sort by time.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, derive_more::Display)]
 #[serde(try_from = "String", into = "String")]
+#[display("{origin}-{time_ms:x}-{random:08x}")]
 pub struct CommandId {
     /// The server's wall clock.
     pub time_ms: u64,
@@ -39,12 +39,6 @@ impl CommandId {
         bytes[8..16].copy_from_slice(&self.origin.to_be_bytes());
         bytes[16..].copy_from_slice(&self.random.to_be_bytes());
         bytes
-    }
-}
-
-impl fmt::Display for CommandId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}-{:x}-{:08x}", self.origin, self.time_ms, self.random)
     }
 }
 

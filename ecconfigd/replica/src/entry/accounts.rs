@@ -3,8 +3,6 @@
 //! These records are beside those of the first release, which stay as they are: an account without one has its role
 //! everywhere.
 
-use std::fmt;
-
 use serde::{Deserialize, Serialize};
 
 use super::paths::NO_FILES;
@@ -50,7 +48,8 @@ pub struct GrantRecord {
 }
 
 /// Who causes an operation, and from where: an [`Actor`](crate::actor::Actor) in the log.
-#[derive(Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize, derive_more::Debug)]
+#[debug("{user}@{address}")]
 pub struct ActorRecord {
     /// The account; `node:NAME` for a node; empty without a login.
     pub user: String,
@@ -65,12 +64,6 @@ impl ActorRecord {
     /// before they cause any operation.
     pub fn account(&self) -> Option<&str> {
         Some(self.user.as_str()).filter(|user| !user.is_empty() && !user.contains(':'))
-    }
-}
-
-impl fmt::Debug for ActorRecord {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}@{}", self.user, self.address)
     }
 }
 

@@ -28,20 +28,10 @@ use super::{
 };
 
 /// An encoded [`Proposal`]. Cloning is cheap.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, derive_more::Display, derive_more::Debug)]
+#[display("{self:?}")]
+#[debug("Command({} bytes)", _0.len())]
 pub struct Command(pub Bytes);
-
-impl fmt::Debug for Command {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Command({} bytes)", self.0.len())
-    }
-}
-
-impl fmt::Display for Command {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Debug::fmt(self, f)
-    }
-}
 
 /// The operations of one log entry, which are applied in one transaction.
 #[derive(Debug, Clone, PartialEq, Default)]

@@ -29,7 +29,8 @@ impl From<Head> for ec_wire::Head {
 }
 
 /// The author of a change: the account, and its identity in git commits.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
+#[display("{name} <{email}>")]
 pub struct Author {
     /// The account's or node's name. Scopes idempotency keys.
     pub user: String,
@@ -54,12 +55,6 @@ impl Author {
     /// have it.
     pub fn is_reserved(name: &str) -> bool {
         name == CLUSTER
-    }
-}
-
-impl std::fmt::Display for Author {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{} <{}>", self.name, self.email)
     }
 }
 

@@ -2,7 +2,6 @@
 //! and fields is the format.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
@@ -32,22 +31,15 @@ pub enum PeopleChange {
 }
 
 /// What the provider says about a person, and a mapping can name.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
+// Keys of the state and lines of the audit log have this text.
 pub enum Claim {
     /// A value of the claim that lists the person's groups.
+    #[display("claim {_0}")]
     Group(String),
     /// A verified address, with ASCII letters in lower case.
+    #[display("mail {_0}")]
     Mail(String),
-}
-
-/// Keys of the state and lines of the audit log have this text.
-impl fmt::Display for Claim {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Group(value) => write!(f, "claim {value}"),
-            Self::Mail(address) => write!(f, "mail {address}"),
-        }
-    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

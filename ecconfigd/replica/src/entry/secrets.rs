@@ -19,7 +19,9 @@ pub enum SecretChange {
 }
 
 /// Names one version of one secret.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, derive_more::Display)]
+// Part of the format: it is in the audit log, and binds a ciphertext to its secret.
+#[display("{repo}:{name}@{version}")]
 pub struct SecretId {
     pub repo: RepoName,
     pub name: String,
@@ -32,13 +34,6 @@ impl SecretId {
     pub fn of(repo: &RepoName, secret: &Reference) -> Self {
         let repo = if secret.is_global { RepoName::global() } else { repo.clone() };
         Self { repo, name: secret.name.clone(), version: secret.version.clone() }
-    }
-}
-
-impl std::fmt::Display for SecretId {
-    /// Part of the format: it is in the audit log, and binds a ciphertext to its secret.
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}:{}@{}", self.repo, self.name, self.version)
     }
 }
 

@@ -17,14 +17,10 @@ impl Core {
     }
 }
 
+#[derive(derive_more::Debug)]
+#[debug("CoreCollector")]
 struct CoreCollector {
     core: Core,
-}
-
-impl fmt::Debug for CoreCollector {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("CoreCollector")
-    }
 }
 
 fn put(encoder: &mut DescriptorEncoder<'_>, name: &str, help: &str, metric: &impl EncodeMetric) -> fmt::Result {

@@ -23,15 +23,9 @@ use super::codec::{self, DecodeError};
 use super::{Entry, LogId, SnapshotMeta, TypeConfig, Vote};
 
 /// Why the bytes of a message are refused.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, derive_more::From)]
 #[error("malformed Raft message: {0}")]
 pub struct MalformedMessage(DecodeError);
-
-impl From<DecodeError> for MalformedMessage {
-    fn from(error: DecodeError) -> Self {
-        Self(error)
-    }
-}
 
 /// A follower's answer to an append. It leaves out the log ids that the leader knows from its request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

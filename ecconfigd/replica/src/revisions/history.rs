@@ -5,7 +5,6 @@
 //! and the record.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 
 use ec_wire::released_texts::RevertReason;
 use ec_wire::{REVERTS_TRAILER, Stop};
@@ -22,17 +21,12 @@ pub fn was_unconfirmed(stop: &Stop) -> bool {
 }
 
 /// Revisions of a repository, the last one included.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, derive_more::Display)]
+#[display("{REVERTS_TRAILER}{repo} r{after}..r{upto}")]
 pub(crate) struct Reverted {
     pub(crate) repo: RepoName,
     pub(crate) after: u64,
     pub(crate) upto: u64,
-}
-
-impl fmt::Display for Reverted {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{REVERTS_TRAILER}{} r{}..r{}", self.repo, self.after, self.upto)
-    }
 }
 
 impl Reverted {

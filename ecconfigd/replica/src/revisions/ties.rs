@@ -4,14 +4,14 @@
 //! held too. Agents report only the failed service at the end of such a chain. Ties by `after` or by paths are left out.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::fmt;
 
 use ec_wire::Head;
 use ec_wire::changes::CommitEffect;
 use ec_wire::report::HeldService;
 
 /// A commit that makes one service wait for another.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, derive_more::Display)]
+#[display("{waiting} waits for {awaited}, because r{revision} of {repo} changes both")]
 pub(crate) struct Tie {
     waiting: String,
     /// The failed service, or one that is tied to it.
@@ -61,13 +61,6 @@ impl Ties {
     /// Returns the ties from a service to the failed one. Empty if commits alone do not tie it.
     pub(crate) fn chain(&self, service: &str) -> Vec<&Tie> {
         std::iter::successors(self.by_waiting.get(service), |tie| self.by_waiting.get(&tie.awaited)).collect()
-    }
-}
-
-impl fmt::Display for Tie {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { waiting, awaited, repo, revision } = self;
-        write!(f, "{waiting} waits for {awaited}, because r{revision} of {repo} changes both")
     }
 }
 

@@ -21,16 +21,12 @@ use zeroize::Zeroizing;
 const KEY_PREFIX: &str = "whsec_";
 
 /// The key of the signatures. `Debug` does not show it.
+#[derive(derive_more::Debug)]
+#[debug("Key(…)")]
 pub struct Key {
     bytes: Zeroizing<Vec<u8>>,
     /// It was written without the prefix. Libraries would read it as base64, and compute other signatures.
     pub is_plain: bool,
-}
-
-impl std::fmt::Debug for Key {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Key(…)")
-    }
 }
 
 /// Why alerts cannot be signed.
