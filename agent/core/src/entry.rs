@@ -22,7 +22,7 @@ pub struct Entry {
     pub to: Heads,
     /// Both plans, unless they are whole.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) partial: Option<Plans>,
+    pub(crate) partial: Option<Sides>,
     /// Those that it affects or removes.
     pub(crate) services: Vec<String>,
     /// Those of them that it stops.
@@ -53,7 +53,7 @@ pub struct Entry {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Plans {
+pub(crate) struct Sides {
     pub(crate) before: NodeRevisions,
     pub(crate) after: NodeRevisions,
 }
@@ -145,7 +145,7 @@ impl Entry {
     /// Takes the services and commits out that have been rolled back. Idempotent.
     pub(crate) fn narrow(&mut self, rest: &Split) {
         let is_held = |name: &String| rest.revisions.held.contains_key(name);
-        self.partial = Some(Plans { before: self.before(), after: rest.revisions.clone() });
+        self.partial = Some(Sides { before: self.before(), after: rest.revisions.clone() });
         self.services.retain(|name| !is_held(name));
         self.worked.retain(|name| !is_held(name));
         self.dependants.retain(|_, cause| !is_held(cause));

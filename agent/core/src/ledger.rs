@@ -154,6 +154,13 @@ impl Ledger {
         }
     }
 
+    /// Forgets a recorded update whose journal has not begun. It has changed nothing.
+    pub fn forget_unbegun(&mut self) {
+        if self.record.pending.as_ref().is_some_and(|pending| pending.failure.is_none()) {
+            self.end_update();
+        }
+    }
+
     /// Ends the pending update.
     pub(crate) fn end_update(&mut self) {
         self.record.pending = None;

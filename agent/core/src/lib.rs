@@ -1,11 +1,11 @@
-//! Decides what the node agent does next. State and an [`Event`] go in, and one [`Action`] comes out.
+//! Decides what the node agent does next, as async functions that wait for nothing but their [`Machine`].
 //!
 //! A node has accepted [`NodeRevisions`]: the revisions that each of its services runs. They give it a plan,
 //! which the core knows as [`Services`].
 //!
 //! Every change of the machine leads from one plan to another, forward or back, by a list of steps. The [`Agent`]
-//! chooses the next list, and `steps/mod.rs` has the lists. The driver stores the [`Ledger`], sends the report,
-//! performs the [`Work`] of one step, and returns what it has found.
+//! chooses the next list, and `steps/mod.rs` has the lists. Before each piece of [`work`] the [`Ledger`] is stored, so the
+//! agent may be killed at any `await`.
 //!
 //! Invariants:
 //! * The files of a service are always those of one target.
@@ -15,12 +15,14 @@
 //! Non-goals: this crate reads no disk and no clock, starts no process, and interprets no content of a file.
 
 mod agent;
+mod context;
 mod difference;
 mod discrepancy;
 mod entry;
 mod failed_plans;
 mod footprint;
 mod guess;
+mod halt;
 mod ledger;
 mod migration;
 mod paths;
@@ -46,11 +48,12 @@ pub use agent::Agent;
 pub use discrepancy::{Cause, Discrepancy};
 pub use entry::{Entry, is_owed};
 pub use footprint::{Footprint, Installation, Permissions};
+pub use halt::{Halt, MachineError, Setback, Unmet};
 pub use ledger::{Ledger, Unverified};
 pub use migration::Migration;
 pub use paths::{MachinePath, TreePath};
 pub use progress::Progress;
-pub use protocol::{Action, Followed, Observed, Rest, Settings, Situation, TrialResult};
+pub use protocol::{Followed, Observed, Rest, Settings, Situation, TrialResult};
 pub use record::{PendingUpdate, Record, RejectedTarget};
 pub use refusal::{Failure, Refusal};
 pub use report::AgentReport;
@@ -59,4 +62,4 @@ pub use services::{InstallEntry, OwnKeys, RecipeProperties, Service, ServiceReci
 pub use time::Now;
 pub use transition::{Reverted, ServiceRevert};
 pub use way_back::{GRACE, WayBack};
-pub use work::{Event, Work};
+pub use work::{Driver, Machine};

@@ -5,17 +5,7 @@ use std::time::{Duration, Instant};
 
 use ec_wire::{Target, Timers};
 
-use crate::{Heads, Now, Work};
-
-/// The next thing to do. Only [`Perform`](Self::Perform) has an answer.
-#[derive(Debug)]
-pub enum Action {
-    Perform(Work),
-    /// Ends the attempt.
-    Rest(Rest),
-    /// Ends a trial run.
-    Answer(TrialResult),
-}
+use crate::{Heads, Now};
 
 /// Why an attempt ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

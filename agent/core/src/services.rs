@@ -9,7 +9,7 @@ use config_documents::reload::UnitReload;
 use config_documents::schema::agent::{Install, Watch};
 use config_documents::schema::declared_files::DeclaredFiles;
 use config_documents::schema::downloads::Download;
-use config_documents::schema::prerequisites::{Package, Prerequisites};
+use config_documents::schema::prerequisites::{Package, Prerequisites, Setup, Stage};
 use config_documents::schema::service_order;
 use config_documents::schema::values::PathGlob;
 use config_documents::services::{MaintenanceCommand, Metrics};
@@ -289,6 +289,10 @@ impl Service {
     /// Whether it links to the release that a download of `other` gives.
     pub(crate) fn has_link_of(&self, other: &Self, download: &Download) -> bool {
         self.declared_files.links.get(&download.to) == other.declared_files.links.get(&download.to)
+    }
+
+    pub(crate) fn setups(&self, stage: Stage) -> impl Iterator<Item = &Setup> {
+        self.prerequisites.setup.iter().filter(move |setup| setup.stage() == stage)
     }
 
     /// Returns the `creates` of its set-up commands.

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ec_wire::Target;
 
 use crate::revisions::{target_at, with_entries_of};
-use crate::{Heads, MachinePath, Migration, NodeRevisions, Revisions, TreePath};
+use crate::{Entry, Heads, MachinePath, Migration, NodeRevisions, Revisions, TreePath};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Course {
@@ -32,6 +32,11 @@ impl Course {
     /// Whether a failure ends it. Any other course goes on, because nothing else would.
     pub(crate) fn can_fail(self) -> bool {
         matches!(self, Self::Update | Self::Repair | Self::Resume)
+    }
+
+    /// Whether it leads to a target.
+    pub(crate) fn is_update(self) -> bool {
+        matches!(self, Self::Update | Self::Resume)
     }
 
     pub(crate) fn leads_back(self) -> bool {
@@ -69,6 +74,10 @@ pub(crate) struct Transition {
     pub(crate) guards_all: bool,
     /// A further try at the same target follows the first one at once.
     pub(crate) skips_debounce: bool,
+    /// The services that were healthy before any has loaded a file.
+    pub(crate) healthy: BTreeSet<String>,
+    /// What an update adds to the ways back when it begins.
+    pub(crate) entry: Option<Entry>,
 }
 
 impl Transition {
@@ -84,6 +93,16 @@ impl Transition {
             before != self.to.of(name) && with_entries_of(before, &self.to.revisions) == *self.to.of(name)
         };
         self.to.staying().filter(gets_entries).collect()
+    }
+
+    /// Whether a rollback leads to other revisions than those that have failed.
+    pub(crate) fn has_earlier_revision(&self) -> bool {
+        let Self { from, to, is_partial, .. } = self;
+        if *is_partial {
+            let mut stopped = to.held.iter().filter(|(name, _)| !from.held.contains_key(*name));
+            return stopped.any(|(_, held)| !held.runs.is_empty() && held.runs != from.revisions);
+        }
+        !to.is_empty() && !to.runs_like(from)
     }
 
     /// Returns the target that the commands of one service are told about.

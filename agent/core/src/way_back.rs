@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use ec_wire::{StepReport, Target, Timers, Unconfirmed};
 use serde::{Deserialize, Serialize};
 
-use crate::entry::{Deadline, Entry, Plans, timer, verified_by};
+use crate::entry::{Deadline, Entry, Sides, timer, verified_by};
 use crate::returns::Return;
 use crate::revisions::{revision_in, with_entries_of};
 use crate::ties::Split;
@@ -104,7 +104,7 @@ impl WayBack {
             number: self.entries.iter().map(|entry| entry.number + 1).max().unwrap_or(1),
             from: from.revisions.clone(),
             to: to.revisions.clone(),
-            partial: (!is_whole).then(|| Plans { before: from.clone(), after: to.clone() }),
+            partial: (!is_whole).then(|| Sides { before: from.clone(), after: to.clone() }),
             services: Vec::new(),
             stopped: Vec::new(),
             reverted: Vec::new(),

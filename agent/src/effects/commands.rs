@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use agent_core::work::commands::{Command, CommandKind, Ran};
-use agent_core::{Event, Service};
+use agent_core::{Halt, Service};
 use config_plan::reload::UnitReload;
 use ec_daemon::os::service_manager;
 use ec_wire::actions::Verb;
@@ -13,7 +13,6 @@ use ec_wire::{StepReport, Target};
 
 use super::Effects;
 use super::error::UpdaterError;
-use crate::install::InstallError;
 use crate::services::command::{CommandLine, Role, why_failed};
 use crate::services::isolate::{self, View};
 use crate::services::leftover::since_boot;
@@ -40,15 +39,15 @@ pub(super) struct CommandRunner<'a> {
 }
 
 impl Effects {
-    pub(super) async fn run_command(&mut self, command: Command, stop: &Stop) -> Result<Event, UpdaterError> {
+    pub(super) async fn run_command(&mut self, command: Command, stop: &Stop) -> Result<Ran, Halt> {
         let Command { service, target, undoes, kind } = command;
         self.take_turn(&service.name).await;
         let mut scratch = None;
         match kind {
             CommandKind::BeginLoading { reloads } => self.begin_loading(&service.name, reloads),
             CommandKind::Check { is_sealed: true } | CommandKind::CheckPaths { is_sealed: true, .. } => {
-                scratch =
-                    Some(self.with_installer(|installer| installer.scratch()).await?.map_err(InstallError::from)?);
+                let made = self.with_installer(|installer| installer.scratch()).await?;
+                scratch = Some(made.map_err(|error| UpdaterError::Install(error.into()))?);
             }
             CommandKind::Prove { .. } => self.suspend_proofs(),
             // A download takes long, and the probes have to go on meanwhile.
@@ -57,10 +56,8 @@ impl Effects {
         }
         let mut running =
             CommandRunner { effects: self, service, target, undoes, stop, touched: Vec::new(), ran: Ran::default() };
-        Ok(match running.run(kind, scratch.as_deref()).await {
-            Ok(()) => Event::Ran(running.ran),
-            Err(Interrupted) => Event::Interrupted,
-        })
+        running.run(kind, scratch.as_deref()).await.map_err(|Interrupted| Halt::Interrupted)?;
+        Ok(running.ran)
     }
 
     async fn take_turn(&mut self, service: &str) {

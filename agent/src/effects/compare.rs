@@ -10,13 +10,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use agent_core::work::files::{Compared, Comparison, Desired, Layers};
-use agent_core::{Event, Heads, InstallEntry, NodeRevisions, Refusal, Service, Services, TreePath};
+use agent_core::{Halt, Heads, InstallEntry, NodeRevisions, Refusal, Service, Services, Setback, TreePath};
 use config_documents::DocumentKind;
 use ec_client::update::UpdateError;
 use ec_wire::error::Chain;
 use ec_wire::spec::NodeSpec;
 use ec_wire::sync::{blocking, locked};
-use ec_wire::{ClientError, FailureCause, NodeFailure, SecretFetch};
+use ec_wire::{SecretBytes, SecretFetch};
 
 use self::changed_paths::ChangedPaths;
 use super::Effects;
@@ -45,12 +45,12 @@ impl Effects {
         &mut self,
         comparison: Comparison,
         servers: &impl Servers,
-    ) -> Result<Event, UpdaterError> {
+    ) -> Result<Compared, Setback> {
         let changed = match self.tree.changed_paths(comparison.from.tree(), comparison.to.tree()) {
             Ok(changed) => changed,
             // They are only for the lists of changes, and an update that has begun has to end.
             Err(_) if matches!(comparison.desired, Desired::Journal { .. }) => BTreeSet::new(),
-            Err(error) => return Err(error),
+            Err(error) => return Err(error.into()),
         };
         self.underway.entries = comparison.plan.entries();
         let inquiry = Inquiry {
@@ -65,39 +65,33 @@ impl Effects {
             let missing = match self.with_installer(move |installer| asked.ask(installer)).await? {
                 Ok(Answer::Installable(preview)) => {
                     self.underway.preview = preview;
-                    return Ok(self.describe(&inquiry).await?.into());
+                    return Ok(self.describe(&inquiry).await?);
                 }
                 Ok(Answer::Refused(problem)) if matches!(inquiry.comparison.desired, Desired::WayBack { .. }) => {
                     self.underway.preview = None;
                     let problem = Some(Chain(&problem).to_string());
-                    return Ok(Compared { problem, ..self.describe(&inquiry).await? }.into());
+                    return Ok(Compared { problem, ..self.describe(&inquiry).await? });
                 }
-                Ok(Answer::Refused(problem)) => return Ok(self.refusal(&problem).into()),
+                Ok(Answer::Refused(problem)) => return Err(self.refusal(&problem).into()),
                 Err(UpdaterError::Install(InstallError::MissingSecrets(missing))) => missing,
-                Err(error) => return Err(error),
+                Err(error) => return Err(error.into()),
             };
-            if let Some(end) = self.fetch_secrets(missing, servers).await? {
-                return Ok(end);
-            }
+            self.fetch_secrets(missing, servers).await?;
         }
     }
 
-    /// Returns the event that ends the step, if a value cannot be had.
     pub(super) async fn fetch_secrets(
         &mut self,
         missing: Vec<SecretFetch>,
         servers: &impl Servers,
-    ) -> Result<Option<Event>, UpdaterError> {
+    ) -> Result<(), Setback> {
         for request in missing {
-            let value = match servers.secret(&self.tree.node, &request).await {
-                Some(Ok(value)) => value,
-                Some(Err(error)) => return self.lack_secret(request, error).map(Some),
-                None => return Ok(Some(Event::Interrupted)),
-            };
+            let value = self.fetch_secret(&request, servers).await?;
             tracing::info!(name = request.name, version = request.version, "fetched a secret");
-            self.with_installer(move |installer| installer.add_secret(&request, value)).await??;
+            let added = self.with_installer(move |installer| installer.add_secret(&request, value)).await?;
+            added.map_err(UpdaterError::from)?;
         }
-        Ok(None)
+        Ok(())
     }
 
     async fn describe(&mut self, inquiry: &Inquiry) -> Result<Compared, UpdaterError> {
@@ -123,12 +117,19 @@ impl Effects {
     }
 
     /// A refusal may come from a server that has a newer target, so only its repetition fails the service.
-    pub(super) fn lack_secret(&mut self, request: SecretFetch, error: ClientError) -> Result<Event, UpdaterError> {
+    pub(super) async fn fetch_secret(
+        &mut self,
+        request: &SecretFetch,
+        servers: &impl Servers,
+    ) -> Result<SecretBytes, Setback> {
+        let error = match servers.secret(&self.tree.node, request).await.ok_or(Halt::Interrupted)? {
+            Ok(value) => return Ok(value),
+            Err(error) => error,
+        };
         let is_repeated =
-            !error.is_temporary() && self.refused_secret.replace(request.clone()).as_ref() == Some(&request);
-        let cause = NodeFailure { service: Some(request.service.clone()), ..FailureCause::Other.into() };
-        let error = UpdaterError::Secret(Box::new(request), Box::new(error));
-        if is_repeated { Ok(Refusal::new(error.explain(), cause).transient().into()) } else { Err(error) }
+            !error.is_temporary() && self.refused_secret.replace(request.clone()).as_ref() == Some(request);
+        let error = UpdaterError::Secret(Box::new(request.clone()), Box::new(error));
+        Err(if is_repeated { Refusal::new(error.explain(), error.failure()).transient().into() } else { error.into() })
     }
 
     fn refusal(&self, problem: &NotInstallable) -> Refusal {

@@ -1,11 +1,11 @@
-//! Runs one download at a time in the background, and removes old releases. [`crate::releases`] does the work.
+//! Runs one download at a time in the background, and removes old releases. [`crate::downloads`] does the work.
 
 use std::path::Path;
 use std::time::Duration;
 
-use agent_core::work::downloads::{DownloadWork, Order, Provided};
+use agent_core::work::downloads::{Order, Provided};
 use agent_core::work::prerequisites::Obstacle;
-use agent_core::{Event, Refusal};
+use agent_core::{Halt, Refusal, Setback};
 use agent_machine::mask;
 use config_documents::schema::downloads::Download;
 use config_documents::secrets::Reference;
@@ -45,58 +45,34 @@ struct Transfer {
 }
 
 impl Effects {
-    pub(super) async fn change_releases(
-        &mut self,
-        work: DownloadWork,
-        servers: &impl Servers,
-    ) -> Result<Event, UpdaterError> {
-        match work {
-            DownloadWork::Provide(order) => self.provide(&order, servers).await,
-            DownloadWork::Prune { running, wanted } => {
-                self.downloads.prune(running, wanted).await?;
-                Ok(Event::Done)
-            }
-        }
-    }
-
-    async fn provide(&mut self, order: &Order, servers: &impl Servers) -> Result<Event, UpdaterError> {
+    pub(super) async fn provide(&mut self, order: &Order, servers: &impl Servers) -> Result<Provided, Setback> {
         if self.downloads.transfer.as_ref().is_none_or(|transfer| transfer.download != order.download) {
             let download = order.download.clone();
             let inspect = move || (downloads::state(&download), downloads::knows_url(&download));
-            let (state, knows_url) = blocking(inspect).await.map_err(UpdateError::Died)?;
+            let (state, knows_url) =
+                blocking(inspect).await.map_err(|error| UpdaterError::from(UpdateError::Died(error)))?;
             let purpose = match state {
                 State::Absent => Purpose::Install,
                 State::Damaged if order.replaces_damaged => Purpose::Install,
                 _ if order.verifies_url && !knows_url => Purpose::VerifyUrl,
-                State::Damaged => return Ok(Provided::Damaged.into()),
-                State::Intact => return Ok(Provided::Present.into()),
+                State::Damaged => return Ok(Provided::Damaged),
+                State::Intact => return Ok(Provided::Present),
             };
-            let token = match self.token(order, servers).await? {
-                Token::Absent => None,
-                Token::Value(value) => Some(value),
-                Token::Unavailable(end) => return Ok(*end),
-            };
+            // The value is not stored. A release that the node has needs none.
+            let mut token = None;
+            if let Some(name) = order.download.secret.clone() {
+                let Some(version) = self.secret_version(order, name.clone()).await? else {
+                    return Ok(Provided::Unavailable(Obstacle::refused(format!("there is no secret {name}"))));
+                };
+                let request =
+                    SecretFetch { name, version, service: order.service.clone(), from: services::FILE.to_owned() };
+                let value = self.fetch_secret(&request, servers).await?;
+                mask::add(&value.0);
+                token = Some(value);
+            }
             self.downloads.start(order.download.clone(), purpose, token).await;
         }
         self.downloads.await_transfer(order, servers).await
-    }
-
-    /// The value is not stored. A release that the node has needs none.
-    async fn token(&mut self, order: &Order, servers: &impl Servers) -> Result<Token, UpdaterError> {
-        let Some(name) = order.download.secret.clone() else { return Ok(Token::Absent) };
-        let Some(version) = self.secret_version(order, name.clone()).await? else {
-            let missing = Obstacle::refused(format!("there is no secret {name}"));
-            return Ok(Token::Unavailable(Box::new(missing.into())));
-        };
-        let request = SecretFetch { name, version, service: order.service.clone(), from: services::FILE.to_owned() };
-        Ok(match servers.secret(&self.tree.node, &request).await {
-            Some(Ok(value)) => {
-                mask::add(&value.0);
-                Token::Value(value)
-            }
-            Some(Err(error)) => Token::Unavailable(Box::new(self.lack_secret(request, error)?)),
-            None => Token::Unavailable(Box::new(Event::Interrupted)),
-        })
     }
 
     async fn secret_version(&self, order: &Order, name: String) -> Result<Option<String>, UpdaterError> {
@@ -108,14 +84,6 @@ impl Effects {
         };
         blocking(read).await.map_err(UpdateError::Died)?
     }
-}
-
-enum Token {
-    /// The download needs none.
-    Absent,
-    Value(SecretBytes),
-    /// With the event that ends the step.
-    Unavailable(Box<Event>),
 }
 
 /// A full disk is not tried again by itself either, because each try would fill it.
@@ -145,29 +113,33 @@ impl Downloads {
         self.transfer = Some(Transfer { download, purpose, progress, task });
     }
 
-    async fn await_transfer(&mut self, order: &Order, servers: &impl Servers) -> Result<Event, UpdaterError> {
+    async fn await_transfer(&mut self, order: &Order, servers: &impl Servers) -> Result<Provided, Setback> {
         let transfer = self.transfer.as_mut().expect("the download was started");
         let ended = tokio::select! {
             biased;
             ended = &mut transfer.task => ended,
-            () = servers.superseded(order.target.serial) => return Ok(Event::Postponed(PAUSE)),
+            () = servers.superseded(order.target.serial) => return Err(Halt::Postponed(PAUSE).into()),
             () = tokio::time::sleep(PROGRESS_INTERVAL) => {
-                return Ok(Provided::Underway(transfer.progress.borrow().to_string()).into());
+                return Ok(Provided::Underway(transfer.progress.borrow().to_string()));
             }
         };
         let purpose = transfer.purpose;
         self.transfer = None;
         Ok(match ended {
-            Ok(Ok(())) if purpose == Purpose::VerifyUrl => Provided::Verified.into(),
-            Ok(Ok(())) => Provided::Downloaded.into(),
-            Ok(Err(error)) if error.is_transient() => Obstacle::Unreachable(Chain(&error).to_string()).into(),
-            Ok(Err(error)) => refusal(order, &error).into(),
-            Err(panic) => Obstacle::Temporary(format!("the download has ended unexpectedly: {panic}")).into(),
+            Ok(Ok(())) if purpose == Purpose::VerifyUrl => Provided::Verified,
+            Ok(Ok(())) => Provided::Downloaded,
+            Ok(Err(error)) if error.is_transient() => {
+                Provided::Unavailable(Obstacle::Unreachable(Chain(&error).to_string()))
+            }
+            Ok(Err(error)) => return Err(refusal(order, &error).into()),
+            Err(panic) => {
+                Provided::Unavailable(Obstacle::Temporary(format!("the download has ended unexpectedly: {panic}")))
+            }
         })
     }
 
     /// A failure is only logged. The next change of a release tries again.
-    async fn prune(&mut self, running: Vec<Download>, wanted: Vec<Download>) -> Result<(), UpdaterError> {
+    pub(super) async fn prune(&mut self, running: Vec<Download>, wanted: Vec<Download>) -> Result<(), UpdaterError> {
         self.transfer.take_if(|transfer| !wanted.contains(&transfer.download));
         let lists = Some((running.clone(), wanted.clone()));
         if self.pruned == lists || running.is_empty() {

@@ -1,20 +1,21 @@
-//! Drives the agent's core: handle, store, report, act.
+//! Owns the agent's core, and runs it on the [real machine](super::real_machine).
 
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
-use agent_core::{Action, Agent, Heads, Ledger, Now, Observed, Rest, Service, Settings, Situation, TrialResult};
+use agent_core::{Agent, Heads, Ledger, MachineError, Now, Rest, Service, Settings, Situation, TrialResult};
 use ec_client::update::UpdateError;
 use ec_daemon::control::Parts;
 use ec_wire::changes::{ChangesRequest, NodeChanges};
 use ec_wire::managed::{Clearance, ClearanceRequest, FirstFacts};
 use ec_wire::sync::locked;
-use ec_wire::{ClientError, Revert, SecretBytes, SecretFetch, ServiceHealth, Target};
+use ec_wire::{ClientError, Revert, SecretBytes, SecretFetch, Target};
 use repos::worktree::{Targets, WorkingCopy};
 
 use super::Effects;
 use super::error::UpdaterError;
 use super::plans::Plans;
+use super::real_machine::RealMachine;
 use super::stored::{LedgerFiles, RecordError};
 use crate::report::Reporter;
 use crate::stop::Stop;
@@ -69,7 +70,7 @@ impl Driver {
         ledger.unverified = effects.reporter.states().unverified;
         let mut driver = Self { agent: Agent::new(ledger), files, effects };
         let was_left_unbegun = locked(&driver.effects.installer).has_unbegun_plan();
-        driver.tell(|agent| was_left_unbegun.then(|| agent.forget_unbegun()));
+        driver.tell(|agent| was_left_unbegun.then(|| agent.ledger.forget_unbegun()));
         locked(&driver.effects.installer).abandon();
         driver
     }
@@ -86,7 +87,7 @@ impl Driver {
     pub(crate) fn tell<T>(&mut self, change: impl FnOnce(&mut Agent) -> T) -> T {
         let result = change(&mut self.agent);
         // The log has the error, and the next attempt writes again.
-        let _ = self.store_and_report();
+        let _ = store_and_report(&mut self.agent.ledger, &mut self.files, &self.effects.reporter);
         result
     }
 
@@ -114,16 +115,10 @@ impl Driver {
     ) -> Result<Option<Duration>, UpdaterError> {
         let stop = self.effects.stop.clone();
         self.effects.reporter.begin_attempt();
-        let first = self.agent.start(situation, &self.observe(clock())?);
-        let last = self.run(first, servers, clock, &stop, None).await;
-        if last.is_err()
-            && let Ok(seen) = self.observe(clock())
-        {
-            let closing = self.agent.close_after_error(&seen);
-            // The first error is the cause.
-            let _ = self.run(closing, servers, clock, &stop, None).await;
-        }
-        Ok(if let Action::Rest(Rest::Postponed(wait)) = last? { Some(wait) } else { None })
+        let Self { agent, files, effects } = self;
+        let mut machine = RealMachine { effects, files, servers, clock, stop: &stop, client: None };
+        let result = agent.attempt(&mut machine, situation).await;
+        Ok(if let Rest::Postponed(wait) = self.end(result).await? { Some(wait) } else { None })
     }
 
     /// Checks the edit between revisions whose objects are here, and discards it. `parts` gets the report of each check.
@@ -135,92 +130,38 @@ impl Driver {
         parts: &Parts,
         stop: &Stop,
     ) -> Result<TrialResult, UpdaterError> {
-        let first = self.agent.start_trial(committed, edited, &self.observe(system_clock())?);
-        Ok(match self.run(first, servers, &system_clock, stop, Some(parts)).await? {
-            Action::Answer(result) if !stop.has_expired() => result,
-            _ => TrialResult::Interrupted,
-        })
+        let Self { agent, files, effects } = self;
+        let mut machine = RealMachine { effects, files, servers, clock: &system_clock, stop, client: Some((parts, 0)) };
+        let result = agent.try_edit(&mut machine, committed, edited).await;
+        let result = self.end(result).await?;
+        Ok(if stop.has_expired() { TrialResult::Interrupted } else { result })
     }
 
-    /// Returns the first action that asks for no work. After an error, nothing is under way any more.
-    async fn run(
-        &mut self,
-        first: Action,
-        servers: &impl Servers,
-        clock: &impl Fn() -> Now,
-        stop: &Stop,
-        parts: Option<&Parts>,
-    ) -> Result<Action, UpdaterError> {
-        let last = self.perform_all(first, servers, clock, stop, parts).await;
-        self.effects.turn = None;
-        if last.is_err() {
-            self.agent.abort();
+    /// Follows the core's last piece of work. After an error, nothing is under way any more.
+    async fn end<T>(&mut self, result: Result<T, MachineError>) -> Result<T, UpdaterError> {
+        self.effects.without_turn();
+        // The log has the error, and the next attempt writes again.
+        let _ = store_and_report(&mut self.agent.ledger, &mut self.files, &self.effects.reporter);
+        if result.is_err() {
             self.effects.abandon().await;
         }
-        last
+        result.map_err(UpdaterError::from_core)
     }
+}
 
-    async fn perform_all(
-        &mut self,
-        mut action: Action,
-        servers: &impl Servers,
-        clock: &impl Fn() -> Now,
-        stop: &Stop,
-        parts: Option<&Parts>,
-    ) -> Result<Action, UpdaterError> {
-        let mut shown = 0;
-        loop {
-            let stored = self.store_and_report();
-            let Action::Perform(work) = action else { return Ok(action) };
-            if work.needs_durable_ledger(self.ledger().way_back.is_returning()) {
-                stored?;
-            }
-            while let Some((parts, report)) = parts.zip(self.agent.reports().get(shown)) {
-                // If the receiver is gone, no client waits for the answer.
-                let _ = parts.send(report.clone()).await;
-                shown += 1;
-            }
-            self.effects.runs.until_ended(self.agent.updated_services()).await;
-            let event = self.effects.perform(work, servers, stop).await?;
-            let seen = self.observe(clock())?;
-            action = self.agent.handle(event, &seen);
-        }
+pub(super) fn store_and_report(
+    ledger: &mut Ledger,
+    files: &mut LedgerFiles,
+    reporter: &Reporter,
+) -> Result<(), UpdaterError> {
+    // A restart repeats a rollback until the ledger has its end. So its failure is stored first.
+    let recorded = reporter
+        .store_unverified(&ledger.unverified)
+        .map_err(|failed| RecordError::Write(failed.path, std::io::Error::other(failed.cause)));
+    let stored = recorded.and_then(|()| files.store(ledger));
+    if let Some(report) = ledger.take_report() {
+        reporter.set_update(ledger.last_update());
+        reporter.send(report, ledger.reported_partial());
     }
-
-    fn store_and_report(&mut self) -> Result<(), UpdaterError> {
-        let ledger = &mut self.agent.ledger;
-        let reporter = &self.effects.reporter;
-        // A restart repeats a rollback until the ledger has its end. So its failure is stored first.
-        let recorded = reporter
-            .store_unverified(&ledger.unverified)
-            .map_err(|failed| RecordError::Write(failed.path, std::io::Error::other(failed.cause)));
-        let stored = recorded.and_then(|()| self.files.store(ledger));
-        if let Some(report) = ledger.take_report() {
-            reporter.set_update(ledger.last_update());
-            reporter.send(report, ledger.reported_partial());
-        }
-        Ok(stored?)
-    }
-
-    fn observe(&self, now: Now) -> Result<Observed, UpdaterError> {
-        let mut seen = Observed {
-            now,
-            tree: self.effects.tree.base()?,
-            healthy: Default::default(),
-            working: Default::default(),
-            failing: Default::default(),
-            is_stopping: self.effects.stop.is_requested(),
-        };
-        for (name, service) in self.effects.reporter.states().services {
-            if service.state == ServiceHealth::Healthy {
-                seen.healthy.insert(name.clone());
-            }
-            if service.state == ServiceHealth::Failing {
-                seen.failing.insert(name, service.reason.unwrap_or_default());
-            } else if !service.needs_attention() {
-                seen.working.insert(name);
-            }
-        }
-        Ok(seen)
-    }
+    Ok(stored?)
 }

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use agent_core::{Halt, MachineError, Setback};
 use ec_wire::error::Chain;
 use ec_wire::{ClientError, FailureCause, NodeFailure, SecretFetch};
 use repos::worktree::WorktreeError;
@@ -32,6 +33,10 @@ pub(crate) enum UpdaterError {
 }
 
 impl UpdaterError {
+    pub(super) fn from_core(error: MachineError) -> Self {
+        *error.downcast().expect("the core passes on only the errors of the effects")
+    }
+
     /// True if no server answers. The report of that could not be delivered either.
     pub(crate) fn is_outage(&self) -> bool {
         matches!(self, UpdaterError::Update(update::UpdateError::Server(error)) if error.is_temporary())
@@ -69,6 +74,18 @@ impl UpdaterError {
         };
         let hint = hint.map(|hint| format!("; {hint}")).unwrap_or_default();
         format!("{}{hint}", Chain(self))
+    }
+}
+
+impl From<UpdaterError> for Halt {
+    fn from(error: UpdaterError) -> Self {
+        Self::Error(Box::new(error))
+    }
+}
+
+impl From<UpdaterError> for Setback {
+    fn from(error: UpdaterError) -> Self {
+        Self::Halt(error.into())
     }
 }
 

@@ -1,4 +1,4 @@
-//! Performs the [`Work`] of one step. [`agent_core`] decides what is due, and the [`driver`] has it done here.
+//! Performs the work of [`agent_core`], which decides what is due. [`real_machine`] passes each piece to its effect.
 //!
 //! Between two steps the effects keep only caches, and the handles of the installation and the download that are under way.
 //!
@@ -22,6 +22,7 @@ mod packages;
 pub(crate) mod persistent_error;
 pub(crate) mod plans;
 mod queries;
+mod real_machine;
 mod reload;
 mod removal;
 mod restart;
@@ -41,8 +42,7 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use agent_core::work::prerequisites::PackageWork;
-use agent_core::{Event, Heads, InstallEntry, Work};
+use agent_core::{Heads, InstallEntry};
 use ec_client::update::UpdateError;
 use ec_wire::SecretFetch;
 use ec_wire::sync::{blocking, locked};
@@ -50,7 +50,6 @@ use repos::worktree::{Settled, Staged, WorkingCopy};
 use tokio::sync::{OwnedMutexGuard, watch};
 
 use self::downloads::Downloads;
-use self::driver::Servers;
 use self::edits::Writes;
 use self::error::UpdaterError;
 use self::plans::Plans;
@@ -59,7 +58,6 @@ use self::tree::Tree;
 use self::uplink::{Reached, Uplink};
 use crate::drift::Watched;
 use crate::facts::Gatherer;
-use crate::fault;
 use crate::install::{Installer, Preview};
 use crate::report::Reporter;
 use crate::services::health::Watcher;
@@ -161,38 +159,10 @@ impl Effects {
         }
     }
 
-    /// `stop` ends a running command.
-    async fn perform(&mut self, work: Work, servers: &impl Servers, stop: &Stop) -> Result<Event, UpdaterError> {
-        if !matches!(work, Work::Command(_) | Work::Units(_) | Work::Exists(_) | Work::Pass(_)) {
-            self.turn = None;
-        }
-        Ok(match work {
-            Work::Query(query) => self.answer(query, servers).await?,
-            Work::Files(work) => self.change_files(work, servers).await?,
-            Work::Sources(work) => self.change_sources(work).await.unwrap_or_else(Event::Obstacle),
-            Work::Packages(
-                work @ (PackageWork::Install { .. }
-                | PackageWork::Reinstall(_)
-                | PackageWork::Restore { .. }
-                | PackageWork::Complete),
-            ) => {
-                let installing = packages::perform(work, self.data.clone(), self.package_time);
-                self.generating(self.underway.entries.clone(), installing).await.unwrap_or_else(Event::Obstacle)
-            }
-            Work::Packages(work) => {
-                packages::perform(work, self.data.clone(), self.package_time).await.unwrap_or_else(Event::Obstacle)
-            }
-            Work::Accounts(work) => accounts::perform(work).await.unwrap_or_else(Event::Obstacle),
-            Work::Downloads(work) => self.change_releases(work, servers).await?,
-            Work::Exists(path) => Event::Answer(setup::exists(&path)),
-            Work::Units(work) => self.change_units(work).await,
-            Work::Command(command) => self.run_command(command, stop).await?,
-            Work::Node(work) => self.change_node(work).await,
-            Work::Pass(point) => {
-                fault::point(point);
-                Event::Done
-            }
-        })
+    /// Lets the service be probed again whose commands have run last. Only work on commands and units keeps its turn.
+    fn without_turn(&mut self) -> &mut Self {
+        self.turn = None;
+        self
     }
 
     /// Runs work that reads or changes installed files.

@@ -1,9 +1,9 @@
 //! Probes, findings, and the way to the servers.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use agent_core::work::node::{self, Expected, NodeWork};
-use agent_core::{Event, Service, Services};
+use agent_core::{Service, Services};
 use ec_daemon::os::files::write_atomic;
 use ec_wire::sync::locked;
 
@@ -13,28 +13,20 @@ use crate::services::health::installed_list;
 use crate::states::probation::Probation;
 
 impl Effects {
-    pub(super) async fn change_node(&mut self, work: NodeWork) -> Event {
+    pub(super) async fn change_node(&mut self, work: NodeWork) {
         match work {
             NodeWork::Watch(plan) => self.watch(&plan),
-            NodeWork::Probe(services) => {
-                let Some(machine) = &self.machine else { return Event::Names(BTreeSet::new()) };
-                return Event::Names(machine.watcher.prober().failing_before_update(&services).await);
-            }
             NodeWork::Probations(probations) => self.put_on_probation(probations),
             NodeWork::Expect(expected) => self.expect(*expected),
-            NodeWork::StartDaemons(started) => return Event::Names(self.start_daemons(&started).await),
             NodeWork::ServeMetrics(metrics) => self.order_metrics(metrics),
             NodeWork::NoteReach { serial, patience } => {
                 self.reached = Some(self.uplink.before(serial, patience, &self.stop).await);
             }
             NodeWork::ForgetReach => self.uplink.forget(),
-            NodeWork::IsUnready => return Event::Answer(self.is_unready()),
             NodeWork::SetUnready(why) => self.set_unready(why.as_deref()),
-            NodeWork::CheckedByAddresses(services) => return Event::Names(self.checked_among(services)),
             NodeWork::GiveWay(service) => self.give_way(&service).await,
             NodeWork::EndGivingWay => self.end_giving_way(),
         }
-        Event::Done
     }
 
     fn watch(&mut self, plan: &Services) {

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use agent_core::work::files::OwnSearch;
-use agent_core::{Event, InstallEntry};
+use agent_core::work::files::{OwnFile, OwnSearch};
+use agent_core::{InstallEntry, Setback};
 use ec_wire::error::Failure;
 use ec_wire::hand_work::{HandWork, HandWorkQuery};
 use ec_wire::sync::{blocking, locked};
@@ -17,7 +17,11 @@ use crate::install::{InstallError, Installer};
 
 impl Effects {
     /// Fetches the secrets of the files that it has to compare.
-    pub(super) async fn find_own(&mut self, search: OwnSearch, servers: &impl Servers) -> Result<Event, UpdaterError> {
+    pub(super) async fn find_own(
+        &mut self,
+        search: OwnSearch,
+        servers: &impl Servers,
+    ) -> Result<Vec<OwnFile>, Setback> {
         self.underway.entries = search.plan.entries();
         let search = Arc::new(search);
         loop {
@@ -34,11 +38,9 @@ impl Effects {
             };
             let missing = match self.with_installer(find).await? {
                 Err(UpdaterError::Install(InstallError::MissingSecrets(missing))) => missing,
-                found => return found.map(Event::OwnFiles),
+                found => return Ok(found?),
             };
-            if let Some(end) = self.fetch_secrets(missing, servers).await? {
-                return Ok(end);
-            }
+            self.fetch_secrets(missing, servers).await?;
         }
     }
 

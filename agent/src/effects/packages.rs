@@ -1,82 +1,84 @@
 //! Installs and removes packages, and finds out what an installation removes and brings.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
 use std::time::Duration;
 
+use agent_core::Installation;
 use agent_core::work::prerequisites::{
     Brought, InstalledVersion, LackingPackage, Obstacle, Order, PackageWork, Removals, Represented,
 };
 use agent_core::work::units::UnitState;
-use agent_core::{Event, Installation};
-use agent_machine::enabled;
 use agent_machine::packages::{self, Copies, Transaction};
 use agent_machine::systemd::states::{instances_of, show, states};
+use agent_machine::{enabled, perform};
 use config_documents::schema::prerequisites::Package;
 
+use super::Effects;
 use super::units::daemon_reload;
 
-/// `data` is the agent's data directory. `timeout` is that of each command.
-pub(super) async fn perform(work: PackageWork, data: PathBuf, timeout: Duration) -> Result<Event, Obstacle> {
-    let copies = Copies::new(&data, timeout);
-    match work {
-        PackageWork::Lacking(entries) if entries.is_empty() => return Ok(Event::Lacking(Vec::new())),
-        PackageWork::Lacking(entries) => return agent_machine::perform(move || Ok(lacking(entries).into())).await,
-        PackageWork::Resolve(names) => return agent_machine::perform(move || Ok(resolve(names).into())).await,
-        PackageWork::Snapshot(service) => {
-            let versions = || packages::manager().database().versions;
-            return agent_machine::perform(move || {
-                Ok(Installation { service, enabled: enabled::units(), versions: versions(), ..Installation::default() }
-                    .into())
-            })
-            .await;
-        }
-        PackageWork::Simulate(order) => return Ok(simulate(Transaction { order, timeout }).await?.into()),
-        PackageWork::Compare { before, units } => return Ok(compare(&before, units).await?.into()),
-        PackageWork::Install { order, replaces } => {
-            tracing::info!(packages = order.packages.join(" "), "installing packages");
-            return agent_machine::perform(move || Transaction { order, timeout }.install(replaces))
-                .await
-                .map(Event::Remarks);
-        }
-        PackageWork::Reinstall(order) => agent_machine::perform(move || reinstall(order, timeout)).await?,
-        PackageWork::MarkWanted(names) => {
-            agent_machine::perform(move || packages::mark_wanted(&names, timeout)).await?
-        }
-        PackageWork::SimulateRemoval(order) => {
-            return agent_machine::perform(move || Transaction { order, timeout }.simulate_removal())
-                .await
-                .map(Event::Names);
-        }
-        PackageWork::Unknown(names) => {
-            let is_unknown = |name: &String| !packages::manager().is_listed(name);
-            return agent_machine::perform(move || Ok(Event::Names(names.into_iter().filter(is_unknown).collect())))
-                .await;
-        }
-        PackageWork::SaveCopy(name) => {
-            return agent_machine::perform(move || copies.save(&name)).await.map(Event::Remarks);
-        }
-        PackageWork::UnitsOf(name) => return Ok(units_of(BTreeSet::from([name])).await?.into()),
-        PackageWork::Remove(packages) => {
-            tracing::info!(packages = packages.join(" "), "removing packages");
-            let order = Order { packages, ..Order::default() };
-            agent_machine::perform(move || Transaction { order, timeout }.remove()).await?;
-            daemon_reload().await;
-        }
-        PackageWork::Restore { order, is_offline } => {
-            agent_machine::perform(move || restore(order, is_offline, &copies, timeout)).await?;
-        }
-        PackageWork::DiscardCopy(name) => agent_machine::perform(move || copies.discard(&name)).await?,
-        PackageWork::Complete => {
-            agent_machine::perform(move || packages::must_be_idle(timeout).and_then(|()| packages::repair(timeout)))
-                .await?;
+impl Effects {
+    pub(super) async fn change_packages(&self, work: PackageWork) -> Result<(), Obstacle> {
+        let timeout = self.package_time;
+        let copies = self.copies();
+        match work {
+            PackageWork::Reinstall(order) => self.installing(move || reinstall(order, timeout)).await,
+            PackageWork::MarkWanted(names) => perform(move || packages::mark_wanted(&names, timeout)).await,
+            PackageWork::Remove(packages) => {
+                tracing::info!(packages = packages.join(" "), "removing packages");
+                let transaction = self.transaction(Order { packages, ..Order::default() });
+                perform(move || transaction.remove()).await?;
+                daemon_reload().await;
+                Ok(())
+            }
+            PackageWork::Restore { order, is_offline } => {
+                self.installing(move || restore(order, is_offline, &copies, timeout)).await
+            }
+            PackageWork::DiscardCopy(name) => perform(move || copies.discard(&name)).await,
+            PackageWork::Complete => {
+                self.installing(move || packages::must_be_idle(timeout).and_then(|()| packages::repair(timeout))).await
+            }
         }
     }
-    Ok(Event::Done)
+
+    pub(super) async fn install_packages(&self, order: Order, replaces: bool) -> Result<Vec<String>, Obstacle> {
+        tracing::info!(packages = order.packages.join(" "), "installing packages");
+        let transaction = self.transaction(order);
+        self.installing(move || transaction.install(replaces)).await
+    }
+
+    pub(super) fn transaction(&self, order: Order) -> Transaction {
+        Transaction { order, timeout: self.package_time }
+    }
+
+    pub(super) fn copies(&self) -> Copies {
+        Copies::new(&self.data, self.package_time)
+    }
+
+    /// Runs work that blocks, and may bring files.
+    async fn installing<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> Result<T, Obstacle> + Send + 'static,
+    ) -> Result<T, Obstacle> {
+        self.generating(self.underway.entries.clone(), perform(work)).await
+    }
 }
 
 /// Blocks.
-fn lacking(entries: Vec<String>) -> Vec<LackingPackage> {
+pub(super) fn snapshot(service: String) -> Installation {
+    let versions = packages::manager().database().versions;
+    Installation { service, enabled: enabled::units(), versions, ..Installation::default() }
+}
+
+/// Blocks.
+pub(super) fn unknown(names: Vec<String>) -> BTreeSet<String> {
+    names.into_iter().filter(|name| !packages::manager().is_listed(name)).collect()
+}
+
+/// Blocks.
+pub(super) fn lacking(entries: Vec<String>) -> Vec<LackingPackage> {
+    if entries.is_empty() {
+        return Vec::new();
+    }
     let manager = packages::manager();
     let database = manager.database();
     let mut lacking = Vec::new();
@@ -97,7 +99,7 @@ fn lacking(entries: Vec<String>) -> Vec<LackingPackage> {
 }
 
 /// Blocks.
-fn resolve(names: BTreeSet<String>) -> Represented {
+pub(super) fn resolve(names: BTreeSet<String>) -> Represented {
     let database = packages::manager().database();
     let mut by_name = BTreeMap::new();
     for name in names {
@@ -107,14 +109,14 @@ fn resolve(names: BTreeSet<String>) -> Represented {
     Represented(by_name)
 }
 
-async fn simulate(transaction: Transaction) -> Result<Removals, Obstacle> {
+pub(super) async fn simulate(transaction: Transaction) -> Result<Removals, Obstacle> {
     let simulate = move || packages::repair(transaction.timeout).and_then(|()| transaction.simulate());
-    let packages = agent_machine::perform(simulate).await?.removed;
+    let packages = perform(simulate).await?.removed;
     Ok(Removals { units: units_of(packages.clone()).await?, packages })
 }
 
 /// Returns the units of installed packages, with the instances of their templates.
-async fn units_of(packages: BTreeSet<String>) -> Result<Vec<UnitState>, Obstacle> {
+pub(super) async fn units_of(packages: BTreeSet<String>) -> Result<Vec<UnitState>, Obstacle> {
     let mut names = Vec::new();
     for name in owners_of_units(packages).await?.into_keys() {
         if name.contains("@.") {
@@ -157,8 +159,8 @@ fn lacking_names(order: &Order) -> Vec<String> {
     lacking(order.packages.clone()).into_iter().map(|package| package.entry).collect()
 }
 
-async fn compare(before: &Installation, mut units: Vec<String>) -> Result<Brought, Obstacle> {
-    let (enabled, after) = agent_machine::perform(|| Ok((enabled::units(), packages::manager().database()))).await?;
+pub(super) async fn compare(before: &Installation, mut units: Vec<String>) -> Result<Brought, Obstacle> {
+    let (enabled, after) = perform(|| Ok((enabled::units(), packages::manager().database()))).await?;
     let is_changed = |name: &&String| before.versions.get(*name) != after.versions.get(*name);
     let changed = after.versions.keys().filter(is_changed).cloned().collect();
     let mut brought = Brought { changed, unfinished: after.unfinished, ..Brought::default() };
@@ -190,7 +192,7 @@ async fn compare(before: &Installation, mut units: Vec<String>) -> Result<Brough
 
 /// Returns the units of installed packages, each with its package.
 async fn owners_of_units(names: BTreeSet<String>) -> Result<BTreeMap<String, String>, Obstacle> {
-    agent_machine::perform(move || {
+    perform(move || {
         let manager = packages::manager();
         let mut owners = BTreeMap::new();
         for package in names {

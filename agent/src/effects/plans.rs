@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use agent_core::{Event, Heads, NodeRevisions, Refusal, Service, Services};
+use agent_core::{Heads, NodeRevisions, Refusal, Service, Services, Setback};
 use config_documents::recipes::system;
 use config_documents::{Files, FilesError, services};
 use config_plan::{LayerPath, PlanError, Planner, ServicePlan};
@@ -67,34 +67,53 @@ impl Effects {
         NodeSpec::new(&self.tree.node, &self.tree.subcluster, self.plans.declaring(&self.plans.local))
     }
 
-    /// Returns the services, each as its own revisions declare it.
+    /// Returns the services, each as its own revisions declare it. A tree that cannot be used declares nothing.
     pub(super) async fn read_plan(
         &mut self,
         revisions: &NodeRevisions,
         is_managed: bool,
-        is_strict: bool,
-    ) -> Result<Event, UpdaterError> {
-        if !is_managed {
-            return Ok(Event::Services(self.plans.local_plan()));
+    ) -> Result<Arc<Services>, UpdaterError> {
+        if is_managed && let Some(plan) = self.usable_plan_at(&revisions.revisions).await? {
+            return self.with_held(plan, revisions).await;
         }
-        let mut plan = match self.plan_at(&revisions.revisions, is_strict).await? {
-            Ok(plan) => plan,
-            Err(error) if error.is_worth_retrying() => return Err(InstallError::Template(error).into()),
-            Err(_) if !is_strict => return Ok(Event::Services(self.plans.local_plan())),
-            Err(mistake @ PlanError::Mistake(_)) => {
-                return Ok(Event::Refused(Refusal::new(mistake.to_string(), FailureCause::Change.into())));
+        Ok(self.plans.local_plan())
+    }
+
+    /// The same, but a mistake in the tree is refused.
+    pub(super) async fn read_desired_plan(
+        &mut self,
+        revisions: &NodeRevisions,
+        is_managed: bool,
+    ) -> Result<Arc<Services>, Setback> {
+        if !is_managed {
+            return Ok(self.plans.local_plan());
+        }
+        match self.plan_at(&revisions.revisions, true).await? {
+            Ok(plan) => Ok(self.with_held(plan, revisions).await?),
+            Err(error) if matches!(error, PlanError::Mistake(_)) && !error.is_worth_retrying() => {
+                Err(Refusal::new(error.to_string(), FailureCause::Change.into()).into())
             }
-            Err(error) => return Err(InstallError::Template(error).into()),
-        };
+            Err(error) => Err(UpdaterError::from(InstallError::Template(error)).into()),
+        }
+    }
+
+    async fn with_held(
+        &mut self,
+        mut plan: Arc<Services>,
+        revisions: &NodeRevisions,
+    ) -> Result<Arc<Services>, UpdaterError> {
         for (name, held) in &revisions.held {
-            let former = match self.plan_at(&held.runs, false).await? {
-                Ok(former) => former,
-                Err(error) if error.is_worth_retrying() => return Err(InstallError::Template(error).into()),
-                Err(_) => self.plans.local_plan(),
-            };
+            let former = self.usable_plan_at(&held.runs).await?.unwrap_or_else(|| self.plans.local_plan());
             plan = Arc::new(plan.with_held(name, &former));
         }
-        Ok(Event::Services(plan))
+        Ok(plan)
+    }
+
+    async fn usable_plan_at(&mut self, heads: &Heads) -> Result<Option<Arc<Services>>, UpdaterError> {
+        match self.plan_at(heads, false).await? {
+            Err(error) if error.is_worth_retrying() => Err(InstallError::Template(error).into()),
+            read => Ok(read.ok()),
+        }
     }
 
     async fn plan_at(

@@ -4,14 +4,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use agent_core::work::queries::Query;
-use agent_core::{Entry, Event, Heads, NodeRevisions};
+use agent_core::{Entry, Halt, Heads, NodeRevisions, Reverted};
 use config_documents::recipes::system;
 use config_plan::{Change, PlanError, Planner};
 use ec_client::update::{self, UpdateError};
 use ec_wire::Target;
 use ec_wire::error::Chain;
-use ec_wire::managed::{ClearanceRequest, FirstFacts};
+use ec_wire::managed::{Clearance, ClearanceRequest, FirstFacts};
 use ec_wire::sync::blocking;
 
 use super::Effects;
@@ -24,46 +23,29 @@ use crate::install::InstallError;
 const OUTDATED_PAUSE: Duration = Duration::from_secs(3);
 
 impl Effects {
-    pub(super) async fn answer(&mut self, query: Query, servers: &impl Servers) -> Result<Event, UpdaterError> {
-        Ok(match query {
-            Query::Fetch { from, to, applied_serial, ways_back } => {
-                if !self.is_current(&from, &to, applied_serial, servers).await? {
-                    return Ok(Event::Postponed(OUTDATED_PAUSE));
-                }
-                self.fetch(&from, &to, &ways_back, servers).await?
-            }
-            Query::Services { revisions, is_managed, is_strict } => {
-                self.read_plan(&revisions, is_managed, is_strict).await?
-            }
-            Query::Changes(request) => Event::Changes(servers.changes(&self.tree.node, &request).await),
-            Query::ChangedServices { before, after } => Event::Names(self.differing_services(before, after).await?),
-            Query::Continues { from, to } => Event::Answer(self.tree.continues(&from, &to)),
-            Query::Removal { service, at, commits, counts_absent } => {
-                self.find_removal(service, counts_absent, at, commits, servers).await?.into()
-            }
-            Query::Clearance(repos) => {
-                let request = ClearanceRequest { repos, systems: system::names() };
-                servers.clearance(&self.tree.node, &request).await.map_err(UpdateError::Server)?.into()
-            }
-            Query::Acknowledgement(serial) => Event::Answer(servers.acknowledge(&self.reporter, serial).await),
-            Query::LacksFacts(heads) => Event::Answer(self.lacks_facts(heads).await?),
-            Query::SendFacts => Event::Answer(self.send_facts(servers).await?),
-        })
-    }
-
-    async fn fetch(
+    pub(super) async fn fetch(
         &mut self,
         from: &NodeRevisions,
         to: &Target,
+        applied_serial: u64,
         ways_back: &[Entry],
         servers: &impl Servers,
-    ) -> Result<Event, UpdaterError> {
-        if !servers.fetch(&self.tree.wc, &update::targets_of(&self.tree.wc, &to.repos)?).await? {
-            return Ok(Event::Interrupted);
+    ) -> Result<Reverted, Halt> {
+        if !self.is_current(from, to, applied_serial, servers).await? {
+            return Err(Halt::Postponed(OUTDATED_PAUSE));
+        }
+        let targets = update::targets_of(&self.tree.wc, &to.repos).map_err(UpdaterError::from)?;
+        if !servers.fetch(&self.tree.wc, &targets).await.map_err(UpdaterError::from)? {
+            return Err(Halt::Interrupted);
         }
         tracing::debug!("fetched the target's objects");
         fault::point("agent.fetched");
-        Ok(self.reverted(from, &to.repos, ways_back, servers).await?.into())
+        Ok(self.reverted(from, &to.repos, ways_back, servers).await?)
+    }
+
+    pub(super) async fn clearance(&self, repos: Heads, servers: &impl Servers) -> Result<Clearance, UpdaterError> {
+        let request = ClearanceRequest { repos, systems: system::names() };
+        Ok(servers.clearance(&self.tree.node, &request).await.map_err(UpdateError::Server)?)
     }
 
     /// False for a target from a server that is behind. The last followed serial rules those out, unless a full disk or a
@@ -86,7 +68,11 @@ impl Effects {
     }
 
     /// Returns the services whose plans differ between two trees, as the servers name them for a commit.
-    async fn differing_services(&self, before: Heads, after: Heads) -> Result<BTreeSet<String>, UpdaterError> {
+    pub(super) async fn differing_services(
+        &self,
+        before: Heads,
+        after: Heads,
+    ) -> Result<BTreeSet<String>, UpdaterError> {
         let spec = self.spec();
         let tree = self.tree.clone();
         let compare = move || -> Result<BTreeSet<String>, UpdaterError> {
@@ -104,7 +90,7 @@ impl Effects {
     }
 
     /// A tree that cannot be read lacks none. The update reports that when it reads the plan.
-    async fn lacks_facts(&self, heads: Heads) -> Result<bool, UpdaterError> {
+    pub(super) async fn lacks_facts(&self, heads: Heads) -> Result<bool, UpdaterError> {
         let spec = self.spec();
         let tree = self.tree.clone();
         let examine = move || {
@@ -115,7 +101,7 @@ impl Effects {
     }
 
     /// Returns true if the servers have made a revision of them.
-    async fn send_facts(&self, servers: &impl Servers) -> Result<bool, UpdaterError> {
+    pub(super) async fn send_facts(&self, servers: &impl Servers) -> Result<bool, UpdaterError> {
         let Some(gatherer) = self.machine.as_ref().map(|machine| Arc::clone(&machine.facts)) else { return Ok(false) };
         let facts = blocking(move || gatherer.gather()).await.map_err(UpdateError::Died)?;
         let facts = FirstFacts { text: toml::to_string(&facts).unwrap_or_default() };

@@ -4,7 +4,7 @@
 //! parent in which the service has no file either.
 
 use agent_core::Heads;
-use agent_core::work::queries::Removal;
+use agent_core::work::files::Removal;
 use config_plan::{PlanError, Planner};
 use ec_client::update::UpdateError;
 use ec_wire::spec::NodeSpec;

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use agent_core::work::commands::{Command, CommandKind, Past};
-use agent_core::{Event, MachinePath, Service};
+use agent_core::{Halt, MachinePath, Service};
 use agent_machine::systemd::{self, states};
 use agent_machine::transcript::Transcript;
 use agent_recipes::is_restartable;
@@ -25,6 +25,7 @@ use ec_wire::{ServiceHealth, Target};
 use super::addresses::await_checks;
 use super::commands::CHANGED;
 use super::driver::Driver;
+use super::error::UpdaterError;
 use super::{Effects, units};
 
 /// Edited files that a refusal names.
@@ -178,8 +179,10 @@ impl Restart<'_> {
     async fn step(&mut self, kind: CommandKind) -> Result<(), Failure> {
         let command = Command { service: Arc::clone(&self.service), target: self.target.clone(), undoes: None, kind };
         let stop = self.effects.stop.clone();
-        let event = self.effects.run_command(command, &stop).await.map_err(|error| Failure::new(error.explain()))?;
-        let Event::Ran(ran) = event else { return Err(Failure::new("the agent stops").code("stopping")) };
+        let ran = self.effects.run_command(command, &stop).await.map_err(|halt| match halt {
+            Halt::Error(error) => Failure::new(UpdaterError::from_core(error).explain()),
+            _ => Failure::new("the agent stops").code("stopping"),
+        })?;
         let Some(failure) = ran.failure else { return Ok(()) };
         for report in ran.reports.iter().filter(|report| !report.ok) {
             self.transcript.say(&report.output);

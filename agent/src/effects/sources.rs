@@ -1,10 +1,9 @@
 //! Renders and writes the files of `sources`.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use agent_core::work::prerequisites::{Obstacle, SourceFile, SourceWork};
-use agent_core::{Event, Heads, MachinePath, Service};
+use agent_core::{Heads, MachinePath, Service};
 use ec_daemon::os::files::{self, FileError};
 use ec_wire::error::Chain;
 use ec_wire::spec::NodeSpec;
@@ -17,9 +16,8 @@ use crate::install::{source_entries, wanted_files};
 const FORMER: &str = "former-sources";
 
 impl Effects {
-    pub(super) async fn change_sources(&self, work: SourceWork) -> Result<Event, Obstacle> {
+    pub(super) fn change_sources(&self, work: SourceWork) -> Result<(), Obstacle> {
         let changed = match work {
-            SourceWork::Render(service, heads) => return Ok(self.render_sources(service, heads).await?.into()),
             SourceWork::SaveFormer(path) => match std::fs::read(&path) {
                 Ok(former) => write(&self.former(&path), &former, 0o600),
                 Err(_) => Ok(()),
@@ -37,11 +35,11 @@ impl Effects {
             },
             SourceWork::ForgetFormer(path) => remove(&self.former(&path)),
         };
-        changed.map(|()| Event::Done).map_err(|error| Obstacle::Temporary(Chain(&error).to_string()))
+        changed.map_err(|error| Obstacle::Temporary(Chain(&error).to_string()))
     }
 
-    async fn render_sources(&self, service: Arc<Service>, heads: Heads) -> Result<Vec<SourceFile>, Obstacle> {
-        let entries = source_entries(&service);
+    pub(super) async fn render_sources(&self, service: &Service, heads: Heads) -> Result<Vec<SourceFile>, Obstacle> {
+        let entries = source_entries(service);
         let spec = self.spec().with_only(Vec::from_iter(service.sources.clone()));
         let tree = self.tree.clone();
         agent_machine::perform(move || {

@@ -2,16 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use agent_core::work::files::FileWork;
-use agent_core::{Event, Heads, Refusal, TreePath};
+use agent_core::work::files::{FileWork, Share};
+use agent_core::{Heads, Refusal, Setback, TreePath};
 use ec_client::update;
 use ec_wire::FailureCause;
 use ec_wire::error::Chain;
-use ec_wire::sync::locked;
 use repos::worktree::{OnOverlap, Staged};
 
 use super::Effects;
-use super::driver::Servers;
 use super::error::{UpdaterError, with_hint};
 use super::tree::log_settled;
 use crate::fault;
@@ -24,18 +22,9 @@ enum Staging {
 }
 
 impl Effects {
-    pub(super) async fn change_files(&mut self, work: FileWork, servers: &impl Servers) -> Result<Event, UpdaterError> {
+    pub(super) async fn change_files(&mut self, work: FileWork) -> Result<(), UpdaterError> {
         match work {
             FileWork::CheckOut(heads) => self.check_out(&heads).await?,
-            FileWork::FindOwn(search) => return self.find_own(*search, servers).await,
-            FileWork::FindEdits(entries) => return self.find_edits(entries).await.map(Event::Edits),
-            FileWork::NoteReplaced(held) => {
-                return Ok(Event::OwnFiles(
-                    self.with_installer(move |installer| installer.note_replaced(&held)).await?,
-                ));
-            }
-            FileWork::Compare(comparison) => return self.compare(*comparison, servers).await,
-            FileWork::Stage { heads, reverted, reason } => return self.stage(&heads, &reverted, reason).await,
             FileWork::Abandon => self.abandon().await,
             FileWork::Begin => {
                 self.underway.preview = None;
@@ -48,13 +37,12 @@ impl Effects {
                 }
             }
             FileWork::AwaitExchange => self.await_settling().await,
-            FileWork::Install { is_repeated } => return self.install(is_repeated).await,
-            FileWork::Restore(share) => {
-                let restored = self.with_installer(move |installer| installer.restore(&share)).await?;
-                return Ok(Event::Answer(restored.map_err(InstallError::from)?));
+            FileWork::InstallFormer => {
+                let installed = self.with_installer(|installer| installer.install()).await?;
+                fault::point("agent.installed");
+                installed.map_err(InstallError::from)?;
             }
-            FileWork::MoveBack { heads, drops_edits } => return self.move_back(&heads, drops_edits).await,
-            FileWork::Finish => return self.finish().await,
+            FileWork::MoveBackOverEdits(heads) => self.move_back_over_edits(&heads).await?,
             FileWork::Forget(share) => self.with_installer(move |installer| installer.forget(&share)).await??,
             FileWork::Complete => self.with_installer(Installer::complete).await??,
             FileWork::KeepJournals(numbers) => {
@@ -62,18 +50,10 @@ impl Effects {
                     self.with_installer(move |installer| installer.keep_only(&numbers)).await?;
                 }
             }
-            FileWork::DropEdits(entries) => {
-                let edited = self.with_installer(move |installer| installer.discard_edits_of(&entries)).await?;
-                return Ok(Event::Answer(!edited.is_empty()));
-            }
             FileWork::ProtectEdits => self.with_installer(Installer::forget_discarded).await?,
-            FileWork::HasSecrets(entries) => return Ok(Event::Answer(locked(&self.installer).has_secrets(&entries))),
-            FileWork::HasFormerUnits(entries) => {
-                return Ok(Event::Answer(locked(&self.installer).has_former_units(&entries)));
-            }
             FileWork::RemoveUnusedSecrets => self.with_installer(Installer::remove_unused_secrets).await??,
         }
-        Ok(Event::Done)
+        Ok(())
     }
 
     /// Discards what is compared and staged, and releases the working copy's lock. Idempotent.
@@ -98,19 +78,19 @@ impl Effects {
         Ok(())
     }
 
-    async fn stage(
+    pub(super) async fn stage(
         &mut self,
         heads: &Heads,
         reverted: &BTreeSet<TreePath>,
         reason: &str,
-    ) -> Result<Event, UpdaterError> {
+    ) -> Result<(), Setback> {
         match self.stage_forward(heads, reverted, reason).await? {
             Staging::Done(staged) => self.underway.staged = Some(*staged),
-            Staging::Blocked(why) => return Ok(blocked(why)),
+            Staging::Blocked(why) => return Err(blocked(why)),
         }
         tracing::debug!("staged");
         fault::point("agent.staged");
-        Ok(Event::Done)
+        Ok(())
     }
 
     /// Local edits never block the paths that a revert changes.
@@ -134,40 +114,50 @@ impl Effects {
         self.stage_over_edits(heads, "revert", reverted).await
     }
 
-    async fn install(&mut self, is_repeated: bool) -> Result<Event, UpdaterError> {
+    pub(super) async fn install_new(&mut self) -> Result<(), Setback> {
         let installed = self.with_installer(|installer| installer.install()).await?;
         fault::point("agent.installed");
-        match installed {
-            Ok(()) => Ok(Event::Done),
-            Err(error) if is_repeated => Err(InstallError::from(error).into()),
-            Err(error) => Ok(Refusal::new(Chain(&error).to_string(), error.failure(&self.underway.entries)).into()),
-        }
+        installed.map_err(|error| Refusal::new(Chain(&error).to_string(), error.failure(&self.underway.entries)).into())
     }
 
-    async fn finish(&mut self) -> Result<Event, UpdaterError> {
+    pub(super) async fn restore(&mut self, share: Share) -> Result<bool, UpdaterError> {
+        let restored = self.with_installer(move |installer| installer.restore(&share)).await?;
+        Ok(restored.map_err(InstallError::from)?)
+    }
+
+    pub(super) async fn finish(&mut self) -> Result<Vec<String>, UpdaterError> {
         let (remarks, finished) = self.with_installer(|installer| (installer.remarks(), installer.finish())).await?;
         if let Err(error) = finished {
             // The files are in place and accepted. Before the next update it is tried again.
             tracing::warn!(error = %Chain(&error), "what was installed is not recorded yet");
         }
-        Ok(Event::Remarks(remarks))
+        Ok(remarks)
     }
 
-    async fn move_back(&mut self, heads: &Heads, drops_edits: bool) -> Result<Event, UpdaterError> {
+    pub(super) async fn move_back(&mut self, heads: &Heads) -> Result<(), Setback> {
+        match self.stage_with(heads, "rolling back", OnOverlap::Refuse).await? {
+            Staging::Done(staged) => Ok(self.exchange_back(*staged).await?),
+            Staging::Blocked(why) => Err(blocked(why)),
+        }
+    }
+
+    async fn move_back_over_edits(&mut self, heads: &Heads) -> Result<(), UpdaterError> {
         let mut staging = self.stage_with(heads, "rolling back", OnOverlap::Refuse).await?;
-        if drops_edits && matches!(staging, Staging::Blocked(_)) {
+        if matches!(staging, Staging::Blocked(_)) {
             let changed = self.tree.changed_paths(&self.tree.base()?, heads)?;
             staging = self.stage_over_edits(heads, "rolling back", &changed).await?;
         }
-        let staged = match staging {
-            Staging::Done(staged) => *staged,
-            Staging::Blocked(why) if drops_edits => return Err(UpdaterError::Blocked(why)),
-            Staging::Blocked(why) => return Ok(blocked(why)),
-        };
+        match staging {
+            Staging::Done(staged) => self.exchange_back(*staged).await,
+            Staging::Blocked(why) => Err(UpdaterError::Blocked(why)),
+        }
+    }
+
+    async fn exchange_back(&mut self, staged: Staged) -> Result<(), UpdaterError> {
         fault::point("agent.back-staged");
         self.exchange(staged).await?;
         fault::point("agent.back-exchanged");
-        Ok(Event::Done)
+        Ok(())
     }
 
     async fn exchange(&mut self, staged: Staged) -> Result<(), UpdaterError> {
@@ -223,6 +213,6 @@ impl Effects {
     }
 }
 
-fn blocked(why: String) -> Event {
+fn blocked(why: String) -> Setback {
     Refusal::new(why, FailureCause::Edits.into()).transient().into()
 }

@@ -1,8 +1,9 @@
 //! Reads and changes the states of systemd's units.
 
-use agent_core::Event;
-use agent_core::work::units::{AffectedUnits, FirewallWork, UnitWork, Verb};
-use agent_machine::systemd::states::{may_be_outdated, states};
+use agent_core::Halt;
+use agent_core::work::prerequisites::Obstacle;
+use agent_core::work::units::{AffectedUnits, FirewallWork, Verb};
+use agent_machine::systemd::states::may_be_outdated;
 use agent_machine::{enabled, has_systemd, perform, systemctl};
 use agent_recipes::nftables::firewall::FormerRules;
 use agent_recipes::nftables::reload::note_former_rules;
@@ -11,35 +12,21 @@ use ec_wire::sync::locked;
 use super::{Effects, links};
 
 impl Effects {
-    pub(super) async fn change_units(&self, work: UnitWork) -> Event {
-        match work {
-            UnitWork::Show(names) => Event::Units(states(&names).await),
-            UnitWork::HaveLoaded { service, units } => {
-                let paths = locked(&self.installer).taken_over(&service).filter(|_| has_systemd());
-                let ask = move || Ok(paths.is_some_and(|paths| agent_recipes::have_loaded(&service, &units, &paths)));
-                Event::Answer(perform(ask).await.unwrap_or(false))
-            }
-            UnitWork::HasFailed(unit) => {
-                Event::Answer(perform(move || Ok(agent_recipes::is_down(&unit))).await.unwrap_or(true))
-            }
-            UnitWork::Change(verb, unit) => self.change_unit(verb, &unit).await,
-            UnitWork::ReadFiles(units) => {
-                self.read_unit_files(&units).await;
-                Event::Done
-            }
-            UnitWork::Firewall(work) => self.keep_rules(work).await,
-        }
+    pub(super) async fn have_loaded(&self, service: String, units: Vec<String>) -> bool {
+        let Some(paths) = locked(&self.installer).taken_over(&service) else { return false };
+        has_systemd()
+            && perform(move || Ok(agent_recipes::have_loaded(&service, &units, &paths))).await.unwrap_or(false)
     }
 
-    async fn change_unit(&self, verb: Verb, unit: &str) -> Event {
+    pub(super) async fn change_unit(&self, verb: Verb, unit: &str) -> Result<bool, Halt> {
         let is_done = systemctl::change(&[word_of(verb), "--", unit]).await;
         if !is_done && self.stop.is_interrupted().await {
-            return Event::Interrupted;
+            return Err(Halt::Interrupted);
         }
-        Event::Answer(is_done)
+        Ok(is_done)
     }
 
-    async fn read_unit_files(&self, units: &AffectedUnits) {
+    pub(super) async fn read_unit_files(&self, units: &AffectedUnits) {
         let changed = locked(&self.installer).changed_paths().into_values().flatten();
         let changed: Vec<_> = changed.filter(|path| enabled::is_unit_file(path)).collect();
         if units.may_restart || !changed.is_empty() || may_be_outdated(&units.all).await {
@@ -51,7 +38,7 @@ impl Effects {
         }
     }
 
-    async fn keep_rules(&self, work: FirewallWork) -> Event {
+    pub(super) async fn keep_rules(&self, work: FirewallWork) -> Result<(), Obstacle> {
         let data = self.data.clone();
         let keep = move || {
             let rules = FormerRules::new(&data);
@@ -63,7 +50,7 @@ impl Effects {
                 FirewallWork::Finish => rules.finish(),
             }
         };
-        perform(keep).await.map_or_else(Event::Obstacle, |()| Event::Done)
+        perform(keep).await
     }
 }
 

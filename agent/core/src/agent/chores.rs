@@ -1,12 +1,12 @@
 //! The lists that leave the accepted plan as it is: before the first transition of an attempt, after each one, and at the
 //! attempt's end.
 
-use super::{Agent, Purpose};
-use crate::steps::{self, Run, Step};
-use crate::transition::Transition;
+use super::attempt::Attempt;
+use crate::Halt;
+use crate::halt::unless_halted;
+use crate::steps::{self, Plans};
 use crate::work::files::FileWork;
 use crate::work::node::NodeWork;
-use crate::{Action, Event, Observed, Rest, Work};
 
 /// How a transition has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,103 +19,115 @@ pub(super) enum Settled {
     Rejected,
 }
 
-impl Agent {
-    /// Ends an attempt after [`abort`](Self::abort).
-    pub fn close_after_error(&mut self, seen: &Observed) -> Action {
-        self.close(Rest::Interrupted, seen)
+impl Attempt<'_> {
+    /// Ends an installation whose end was not recorded.
+    pub(super) async fn tidy(&mut self) -> Result<(), Halt> {
+        self.read_accepted().await?;
+        self.cx.change_files(FileWork::Complete).await?;
+        self.keep_journals().await
     }
 
-    /// Returns the steps that end an installation whose end was not recorded.
-    pub(super) fn tidying(&self) -> Vec<Step> {
-        vec![Step::of_node(FileWork::Complete), self.keeping_journals()]
-    }
-
-    /// Makes the machine follow the ledger after a transition, and then sends the recorded report.
-    pub(super) fn settle(&mut self, settled: Settled, seen: &Observed) -> Action {
-        let mut steps = Vec::new();
-        match settled {
-            Settled::Accepted => steps.push(Step::of_node(Work::Pass("agent.recorded"))),
-            Settled::Rejected => steps.push(Step::of_node(Work::Pass("agent.given-up"))),
-            Settled::Unchanged => {}
-        }
+    /// Makes the machine follow the ledger after a transition, and then sends the recorded report. So a client that waits
+    /// for "healthy" finds an agent that has finished.
+    pub(super) async fn settle(&mut self, settled: Settled) -> Result<(), Halt> {
+        let accepted = self.read_accepted().await?;
         if settled != Settled::Unchanged {
+            self.cx.pass(if settled == Settled::Accepted { "agent.recorded" } else { "agent.given-up" }).await?;
             // Another attempt at the same target may be days later, with other servers.
-            steps.push(Step::of_node(NodeWork::ForgetReach));
+            self.cx.change_node(NodeWork::ForgetReach).await?;
         }
-        let accepted = self.ledger.accepted();
-        if settled == Settled::Rejected || !accepted.is_whole() {
-            steps.extend(steps::list(&[steps::restore_directories]));
+        let is_rejected = settled == Settled::Rejected;
+        let revisions = &accepted.transition.to;
+        if is_rejected || !revisions.is_whole() {
+            steps::restore_directories(&mut self.cx, &accepted).await?;
         }
         // The update goes on after an interim, and still needs the prerequisites that a clean-up would take back.
-        if settled == Settled::Rejected || !accepted.is_interim() {
-            steps.extend(self.cleaning_up());
+        if is_rejected || !revisions.is_interim() {
+            self.clean_up(&accepted).await?;
         }
-        steps.extend(self.upkeep());
-        steps.push(self.keeping_journals());
+        self.keep_up(&accepted).await?;
+        self.keep_journals().await?;
         // While the update goes on, the recorded report is still that of an earlier try.
-        let goes_on = settled != Settled::Rejected && (accepted.is_interim() || self.pursuit.is_some());
-        self.chore(if goes_on { Purpose::Chore } else { Purpose::Settle }, steps, seen)
+        if is_rejected || (!revisions.is_interim() && self.agenda.pursuit.is_none()) {
+            self.cx.ledger.publish();
+        }
+        Ok(())
     }
 
-    /// Ends the attempt.
-    pub(super) fn close(&mut self, rest: Rest, seen: &Observed) -> Action {
+    /// Ends the attempt that has had this result. Returns that, or the first error.
+    pub(super) async fn close(&mut self, result: Result<(), Halt>) -> Result<(), Halt> {
         // A pursuit without a refusal has nothing that the next attempt could not find out again.
-        self.pursuit.take_if(|pursuit| !pursuit.has_refusal());
-        if rest != Rest::Ended {
-            let mut steps = vec![Step::of_node(FileWork::Abandon)];
-            steps.extend(self.upkeep());
-            return self.chore(Purpose::Close(rest), steps, seen);
+        self.agenda.pursuit.take_if(|pursuit| !pursuit.has_refusal());
+        let closed = match result {
+            Ok(()) => self.close_at_rest().await,
+            Err(Halt::Error(error)) => Err(Halt::Error(error)),
+            Err(halt) => match self.close_early().await {
+                Err(Halt::Error(error)) => Err(Halt::Error(error)),
+                _ => Err(halt),
+            },
+        };
+        if let Err(Halt::Error(_)) = closed {
+            // The first error is the cause.
+            let _ = self.cx.change_files(FileWork::Abandon).await;
+            let _ = self.close_early().await;
         }
+        closed
+    }
 
-        let mut steps = Vec::new();
+    async fn close_at_rest(&mut self) -> Result<(), Halt> {
         // A package manager that waits for a mirror must not delay the way back from an unconfirmed commit.
-        let is_free = self.ledger.is_between_updates() && self.ledger.way_back.deadline().is_none();
-        if is_free && self.memory.clean_up_retry.is_some_and(|(due, _)| due <= seen.now.instant) {
-            steps.extend(self.cleaning_up());
+        let is_free = self.cx.ledger.is_between_updates() && self.cx.ledger.way_back.deadline().is_none();
+        let is_clean_up_due = self.cx.memory.clean_up_retry.is_some_and(|(due, _)| due <= self.cx.seen.now.instant);
+        let is_at_rest = self.is_at_rest();
+        let accepted = self.read_accepted().await?;
+        if is_free && is_clean_up_due {
+            self.clean_up(&accepted).await?;
         }
-        steps.extend(self.upkeep());
-        steps.extend([self.keeping_journals(), Step::of_node(FileWork::ProtectEdits)]);
-        if self.is_at_rest(seen) {
-            steps.push(Step::of_node(FileWork::RemoveUnusedSecrets));
+        self.keep_up(&accepted).await?;
+        self.keep_journals().await?;
+        self.cx.change_files(FileWork::ProtectEdits).await?;
+        if is_at_rest {
+            self.cx.change_files(FileWork::RemoveUnusedSecrets).await?;
         }
-        self.chore(Purpose::Close(rest), steps, seen)
+        Ok(())
     }
 
-    /// Performs one piece of work, and keeps its answer.
-    pub(super) fn ask(&mut self, purpose: Purpose, work: Work, seen: &Observed) -> Action {
-        let step = Step::of_node(work).on_any_answer(|cx, event| match event {
-            Event::Postponed(_) | Event::Interrupted => cx.fail("", event),
-            answer => cx.run.answer = Some(answer),
-        });
-        self.running = Some((purpose, Box::new(Run::new(Transition::default(), vec![step]))));
-        self.handle(Event::Done, seen)
+    async fn close_early(&mut self) -> Result<(), Halt> {
+        let accepted = self.read_accepted().await?;
+        self.cx.change_files(FileWork::Abandon).await?;
+        self.keep_up(&accepted).await
     }
 
-    pub(super) fn chore(&mut self, purpose: Purpose, steps: Vec<Step>, seen: &Observed) -> Action {
-        self.chore_at(self.ledger.record.applied_serial, purpose, steps, seen)
+    /// Whether no update is due, and none can be taken back.
+    fn is_at_rest(&self) -> bool {
+        let Some(newest) = &self.situation.newest else { return false };
+        let is_due = !self.cx.memory.settings.is_manual && self.needs_update(&newest.target);
+        !is_due && self.cx.ledger.way_back.entries().is_empty()
     }
 
-    /// Runs steps with the accepted plan. `serial` is that of the target which commands are told about.
-    pub(super) fn chore_at(&mut self, serial: u64, purpose: Purpose, mut steps: Vec<Step>, seen: &Observed) -> Action {
-        steps.insert(0, Step::listing("", steps::read_accepted));
-        self.running = Some((purpose, Box::new(Run::new(Transition { serial, ..Transition::default() }, steps))));
-        self.handle(Event::Done, seen)
+    pub(super) async fn read_accepted(&mut self) -> Result<Plans, Halt> {
+        let serial = self.cx.ledger.record.applied_serial;
+        steps::read_accepted(&mut self.cx, serial).await
     }
 
-    fn cleaning_up(&self) -> Vec<Step> {
-        steps::list(if self.memory.settings.is_managed { steps::CLEAN_UP } else { &[] })
-    }
-
-    fn upkeep(&self) -> Vec<Step> {
-        if !self.ledger.is_between_updates() {
-            return Vec::new();
+    async fn clean_up(&mut self, accepted: &Plans) -> Result<(), Halt> {
+        if !self.cx.memory.settings.is_managed {
+            return Ok(());
         }
-        let mut steps = steps::list(steps::UPKEEP);
-        steps.push(steps::review_readiness(self.is_complete()));
-        steps
+        unless_halted(steps::clean_up(&mut self.cx, accepted).await)
     }
 
-    fn keeping_journals(&self) -> Step {
-        Step::of_node(FileWork::KeepJournals(self.ledger.way_back.numbers()))
+    async fn keep_up(&mut self, accepted: &Plans) -> Result<(), Halt> {
+        if !self.cx.ledger.is_between_updates() {
+            return Ok(());
+        }
+        let revisions = &accepted.transition.to;
+        let is_complete = !self.agenda.is_install_due && !revisions.is_empty() && revisions.is_complete();
+        unless_halted(steps::keep_up(&mut self.cx, accepted, is_complete).await)
+    }
+
+    async fn keep_journals(&mut self) -> Result<(), Halt> {
+        let numbers = self.cx.ledger.way_back.numbers();
+        self.cx.change_files(FileWork::KeepJournals(numbers)).await
     }
 }

@@ -8,19 +8,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ec_wire::FailureCause;
 use ec_wire::changes::{CommitEffect, CommitPart};
 use ec_wire::report::HeldService;
-use ec_wire::{FailureCause, StepReport};
 
-use super::{Agent, Purpose, list_of};
-use crate::steps::{self, End, Run};
+use super::Agenda;
+use crate::context::{Account, Context};
+use crate::steps::{self, Plans, Tried};
 use crate::ties::{Refusals, Survey, Ties};
 use crate::transition::Course;
-use crate::{Action, Event, Failure, Heads, NodeRevisions, Observed, Refusal, TrialResult};
+use crate::{Failure, Halt, Heads, NodeRevisions, Refusal, Setback, TrialResult};
 
 /// An edit, and what its tries have found so far.
 #[derive(Debug, Default)]
-pub(super) struct Trial {
+struct Trial {
     /// The newest revisions without the edit.
     committed: Heads,
     /// The revisions that its commit would make.
@@ -35,7 +36,6 @@ pub(super) struct Trial {
     further_failures: Vec<Failure>,
     /// The services whose files the refused tries would have changed.
     affected: BTreeSet<String>,
-    reports: Vec<StepReport>,
 }
 
 /// What follows from a refused try.
@@ -44,70 +44,59 @@ enum Next {
     Refuse(String),
 }
 
-impl Agent {
-    /// Begins a trial run of the edit between two sets of revisions, unless an update has not ended.
-    pub fn start_trial(&mut self, committed: Heads, edited: Heads, seen: &Observed) -> Action {
-        if !self.ledger.is_between_updates() {
-            return Action::Answer(TrialResult::Busy);
+/// Tries the edit between two sets of revisions.
+pub(super) async fn run(
+    cx: &mut Context<'_>,
+    agenda: &Agenda,
+    committed: Heads,
+    edited: Heads,
+) -> Result<TrialResult, Halt> {
+    let mut to = NodeRevisions::whole(edited.clone());
+    let mut trial = Trial { committed, edited, ..Trial::default() };
+    let mut reports = Vec::new();
+    loop {
+        let transition = agenda.transition(cx.ledger, Course::Trial, cx.ledger.record.applied_serial, to);
+        cx.account = Account { reports, ..Account::default() };
+        let result = steps::try_out(cx, &mut Plans::unread(transition)).await;
+        if let Err(setback) = &result {
+            steps::abandon(cx, setback).await?;
         }
-        let whole = NodeRevisions::whole(edited.clone());
-        self.begin_trial_try(Trial { committed, edited, ..Trial::default() }, whole, seen)
-    }
-
-    pub(super) fn end_trial_try(&mut self, mut trial: Trial, mut run: Run, end: End, seen: &Observed) -> Action {
-        let affected: Vec<String> = run.affected.iter().map(|service| service.name.clone()).collect();
-        let refusal = match end {
-            End::Refused(refusal) => refusal,
-            End::Reached if !run.problems.is_empty() => {
-                Refusal::new(run.problems.join("; "), FailureCause::Other.into())
+        let (refusal, further_failures) = match result {
+            Ok(Tried { failed_checks, .. }) if !cx.account.problems.is_empty() => {
+                (Refusal::new(cx.account.problems.join("; "), FailureCause::Other.into()), failed_checks)
             }
-            End::Reached if !run.failed_checks.is_empty() => run.failed_checks.remove(0).into(),
-            End::Reached => {
-                let failed = trial.by_service().into_keys().collect();
-                return Action::Answer(TrialResult::Accepted { actions: steps::planned_actions(&run), failed });
+            Ok(Tried { failed_checks, actions }) if failed_checks.is_empty() => {
+                return Ok(TrialResult::Accepted { actions, failed: trial.by_service().into_keys().collect() });
             }
-            _ => return Action::Answer(TrialResult::Interrupted),
+            Ok(Tried { mut failed_checks, .. }) => (failed_checks.remove(0).into(), failed_checks),
+            Err(Setback::Refused(refusal)) => (*refusal, Vec::new()),
+            Err(Setback::Failed(failure)) => ((*failure).into(), Vec::new()),
+            Err(Setback::Halt(halt)) => return Err(halt),
         };
         trial.refusals.push(refusal);
-        trial.further_failures = run.failed_checks;
-        trial.affected.extend(affected);
-        trial.reports = run.reports;
-
-        // A node that is updated by hand takes revisions only as a whole.
-        if self.memory.settings.is_manual || !trial.can_split() {
-            return Action::Answer(TrialResult::Refused(trial.all_failures()));
+        trial.further_failures = further_failures;
+        trial.affected.extend(cx.account.affected.drain(..));
+        reports = std::mem::take(&mut cx.account.reports);
+        match choose_next(cx, &mut trial).await? {
+            Next::Try(rest) => to = rest,
+            Next::Refuse(why) => return Ok(TrialResult::Refused(why)),
         }
-        if trial.survey.is_none() {
-            let steps = steps::survey_of_edit(trial.committed.clone(), trial.edited.clone());
-            return self.chore(Purpose::TrialSurvey(Box::new(trial)), steps, seen);
-        }
-        self.continue_trial(trial, seen)
     }
+}
 
-    pub(super) fn end_trial_survey(&mut self, mut trial: Trial, run: Run, end: End, seen: &Observed) -> Action {
-        if !matches!(end, End::Reached) {
-            return Action::Answer(TrialResult::Interrupted);
-        }
-        if let (Some(survey), Some(Event::Names(changed))) = (run.survey, run.answer) {
+async fn choose_next(cx: &mut Context<'_>, trial: &mut Trial) -> Result<Next, Halt> {
+    // A node that is updated by hand takes revisions only as a whole.
+    if cx.memory.settings.is_manual || !trial.can_split() {
+        return Ok(Next::Refuse(trial.all_failures()));
+    }
+    if trial.survey.is_none() {
+        let survey = steps::survey(cx, &trial.committed, &trial.edited).await?;
+        let changed = cx.changed_services(&trial.committed, &trial.edited).await?;
+        if let Some(survey) = survey {
             trial.set_survey(survey, changed);
         }
-        self.continue_trial(trial, seen)
     }
-
-    fn continue_trial(&mut self, trial: Trial, seen: &Observed) -> Action {
-        let running = self.ledger.way_back.running(self.ledger.accepted());
-        match trial.next(&running) {
-            Next::Try(rest) => self.begin_trial_try(trial, rest, seen),
-            Next::Refuse(why) => Action::Answer(TrialResult::Refused(why)),
-        }
-    }
-
-    fn begin_trial_try(&mut self, mut trial: Trial, to: NodeRevisions, seen: &Observed) -> Action {
-        let mut run = list_of(self.transition(Course::Trial, self.ledger.record.applied_serial, to));
-        run.reports = std::mem::take(&mut trial.reports);
-        self.running = Some((Purpose::Trial(Box::new(trial)), Box::new(run)));
-        self.handle(Event::Done, seen)
-    }
+    Ok(trial.next(&cx.ledger.way_back.running(cx.ledger.accepted())))
 }
 
 impl Trial {

@@ -17,7 +17,7 @@ use ec_wire::Head;
 use ec_wire::changes::{ChangesRequest, CommitEffect, CommitPart};
 use ec_wire::spec::{DeclaredBy, DeclaredService};
 
-use crate::work::queries::Removal;
+use crate::work::files::Removal;
 use crate::{
     Entry, Heads, InstallEntry, MachinePath, Migration, NodeRevisions, OwnKeys, Reverted, Service, Services, TreePath,
 };

@@ -1,24 +1,19 @@
-//! A machine in memory that performs the core's work.
+//! A machine in memory.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use config_documents::schema::downloads::Download;
 use config_documents::schema::prerequisites::Setup;
 use ec_wire::StepReport;
-use ec_wire::changes::NodeChanges;
-use ec_wire::managed::Clearance;
 
 use super::Promise;
 use super::history::{Flaw, History, Text, number};
 use crate::work::commands::{Command, CommandKind, Ran};
-use crate::work::downloads::{DownloadWork, Provided};
+use crate::work::downloads::Provided;
 use crate::work::files::{Compared, Comparison, Desired, FileWork, Share};
-use crate::work::node::NodeWork;
-use crate::work::prerequisites::{AccountWork, Brought, InstalledVersion, LackingPackage, PackageWork, Removals};
-use crate::work::queries::{Query, Removal};
-use crate::work::units::{UnitState, UnitWork, Verb};
-use crate::{Event, Installation, NodeRevisions, Service, Work};
+use crate::work::prerequisites::{Brought, Order, PackageWork, Removals};
+use crate::work::units::{UnitState, Verb};
+use crate::{Installation, NodeRevisions, Service};
 
 /// The file of `a` before the agent comes.
 pub(super) const OWN_FILE: Text = Text { id: 0, flaw: None };
@@ -54,7 +49,7 @@ pub(super) struct Machine {
     pub(super) boots: u32,
     /// The revision of the working copy.
     pub(super) tree: u64,
-    staged: Option<u64>,
+    pub(super) staged: Option<u64>,
     /// The installed files as they are, and as the services have accepted them.
     files: BTreeMap<String, Text>,
     inventory: BTreeMap<String, Text>,
@@ -137,57 +132,18 @@ impl Machine {
         }
     }
 
-    pub(super) fn perform(&mut self, work: Work, servers: Servers<'_>) -> Event {
-        match work {
-            Work::Query(query) => answer(query, servers),
-            Work::Files(work) => self.change_files(work, servers),
-            Work::Packages(work) => self.change_packages(work),
-            Work::Accounts(AccountWork::ReadPermissions(_)) => Event::Permissions(None),
-            Work::Accounts(AccountWork::User(_)) => Event::Remarks(Vec::new()),
-            Work::Accounts(AccountWork::Join { .. }) => {
-                self.is_member = true;
-                Event::Done
-            }
-            Work::Accounts(AccountWork::IsMember { .. }) => Event::Answer(self.is_member),
-            Work::Accounts(AccountWork::Leave { .. }) => {
-                self.is_member = false;
-                Event::Done
-            }
-            Work::Units(UnitWork::Show(names)) => Event::Units(names.iter().map(|name| self.state(name)).collect()),
-            Work::Units(UnitWork::Change(verb, name)) => {
-                self.change_unit(verb, &name, servers.history);
-                Event::Answer(true)
-            }
-            Work::Downloads(work) => self.change_releases(work),
-            Work::Exists(_) => Event::Answer(self.key.is_some()),
-            Work::Command(command) => Event::Ran(self.run(command, servers)),
-            Work::Node(NodeWork::IsUnready) | Work::Units(UnitWork::HaveLoaded { .. } | UnitWork::HasFailed(_)) => {
-                Event::Answer(false)
-            }
-            Work::Node(NodeWork::Probe(_) | NodeWork::StartDaemons(_) | NodeWork::CheckedByAddresses(_)) => {
-                Event::Names(BTreeSet::new())
-            }
-            Work::Sources(_) | Work::Accounts(_) | Work::Units(_) | Work::Node(_) | Work::Pass(_) => Event::Done,
+    pub(super) fn prune(&mut self, running: &[Download], wanted: &[Download]) {
+        for release in running.iter().map(release_of) {
+            self.former_releases.retain(|former| *former != release);
+            self.former_releases.insert(0, release);
+            self.former_releases.truncate(3);
         }
+        let kept = wanted.iter().map(release_of).chain(self.former_releases.clone()).collect();
+        self.releases = &self.releases & &kept;
     }
 
-    fn change_releases(&mut self, work: DownloadWork) -> Event {
-        match work {
-            DownloadWork::Provide(order) => self.download(release_of(&order.download)).into(),
-            DownloadWork::Prune { running, wanted } => {
-                for release in running.iter().map(release_of) {
-                    self.former_releases.retain(|former| *former != release);
-                    self.former_releases.insert(0, release);
-                    self.former_releases.truncate(3);
-                }
-                let kept = wanted.iter().map(release_of).chain(self.former_releases.clone()).collect();
-                self.releases = &self.releases & &kept;
-                Event::Done
-            }
-        }
-    }
-
-    fn download(&mut self, release: u64) -> Provided {
+    pub(super) fn download(&mut self, download: &Download) -> Provided {
+        let release = release_of(download);
         if self.releases.contains(&release) {
             return Provided::Present;
         }
@@ -213,44 +169,35 @@ impl Machine {
         ran(&service.name, "setup", Some(0))
     }
 
-    fn change_files(&mut self, work: FileWork, servers: Servers<'_>) -> Event {
+    pub(super) fn change_files(&mut self, work: FileWork) {
         match work {
-            FileWork::Compare(comparison) => return self.compare(&comparison, servers).into(),
-            FileWork::FindOwn(_) | FileWork::NoteReplaced(_) => return Event::OwnFiles(Vec::new()),
-            FileWork::FindEdits(_) => return Event::Edits(Vec::new()),
-            FileWork::Stage { heads, .. } => self.staged = Some(number(&heads)),
             FileWork::Abandon => drop(self.kill_agent()),
             FileWork::Begin => self.begin(),
             FileWork::Exchange => self.tree = self.staged.take().unwrap_or(self.tree),
-            FileWork::CheckOut(heads) | FileWork::MoveBack { heads, .. } => self.tree = number(&heads),
-            FileWork::Install { .. } => self.install(),
-            FileWork::Restore(share) => {
-                let changes = self.journal.iter().flat_map(|journal| &journal.changes);
-                for (service, (before, _)) in changes.filter(|(service, _)| is_in(&share, service)) {
-                    set(&mut self.files, service, *before);
-                }
-                return Event::Answer(self.journal.is_some());
-            }
+            FileWork::CheckOut(heads) | FileWork::MoveBackOverEdits(heads) => self.tree = number(&heads),
+            FileWork::InstallFormer => self.install(),
             FileWork::Forget(Share::All) => self.journal = None,
             FileWork::Forget(share) => {
                 self.journal
                     .iter_mut()
                     .for_each(|journal| journal.changes.retain(|service, _| !is_in(&share, service)));
             }
-            FileWork::Finish | FileWork::Complete => {
-                self.finish();
-                return Event::Remarks(Vec::new());
-            }
+            FileWork::Complete => self.finish(),
             FileWork::KeepJournals(numbers) => self.kept.retain(|number, _| numbers.contains(number)),
-            FileWork::DropEdits(_) | FileWork::HasSecrets(_) | FileWork::HasFormerUnits(_) => {
-                return Event::Answer(false);
-            }
             FileWork::AwaitExchange | FileWork::ProtectEdits | FileWork::RemoveUnusedSecrets => {}
         }
-        Event::Done
     }
 
-    fn compare(&mut self, comparison: &Comparison, servers: Servers<'_>) -> Compared {
+    /// Returns whether there was a journal.
+    pub(super) fn restore(&mut self, share: &Share) -> bool {
+        let changes = self.journal.iter().flat_map(|journal| &journal.changes);
+        for (service, (before, _)) in changes.filter(|(service, _)| is_in(share, service)) {
+            set(&mut self.files, service, *before);
+        }
+        self.journal.is_some()
+    }
+
+    pub(super) fn compare(&mut self, comparison: &Comparison, servers: Servers<'_>) -> Compared {
         let Comparison { from, to, plan, withdrawn, desired, .. } = comparison;
         let planned =
             |revisions: &NodeRevisions, name: &str| servers.history.part(number(revisions.of(name)), name).planned();
@@ -309,13 +256,13 @@ impl Machine {
         self.journal = Some(journal);
     }
 
-    fn install(&mut self) {
+    pub(super) fn install(&mut self) {
         for (service, (_, after)) in self.journal.iter().flat_map(|journal| &journal.changes) {
             set(&mut self.files, service, *after);
         }
     }
 
-    fn finish(&mut self) {
+    pub(super) fn finish(&mut self) {
         self.install();
         self.inventory = self.files.clone();
         if let Some(journal) = self.journal.take() {
@@ -323,48 +270,38 @@ impl Machine {
         }
     }
 
+    pub(super) fn snapshot(&self, service: &str) -> Installation {
+        let versions = self.packages.iter().map(|name| (name.clone(), String::new())).collect();
+        Installation { service: service.to_owned(), enabled: self.enabled(), versions, ..Installation::default() }
+    }
+
+    pub(super) fn simulate(&self, order: &Order) -> Removals {
+        let mut packages = &order.removable & &self.packages;
+        // It conflicts with no package.
+        packages.remove("spam");
+        Removals { units: packages.iter().map(|name| self.state(name)).collect(), packages }
+    }
+
     /// The package `d` replaces `old`, and enables its own unit and that of a dependency.
-    fn change_packages(&mut self, work: PackageWork) -> Event {
+    pub(super) fn install_d(&mut self) {
+        self.packages.remove("old");
+        for name in ["d", "extra"].map(str::to_owned) {
+            self.packages.insert(name.clone());
+            self.units.entry(name).or_default().is_enabled = true;
+        }
+    }
+
+    pub(super) fn brought_since(&self, before: &Installation) -> Brought {
+        let changed = self.packages.iter().filter(|name| !before.versions.contains_key(*name)).cloned().collect();
+        let units = (&self.enabled() - &before.enabled).into_iter().map(|unit| (unit.clone(), unit)).collect();
+        Brought { changed, units, ..Brought::default() }
+    }
+
+    pub(super) fn change_packages(&mut self, work: PackageWork) {
         match work {
-            PackageWork::Lacking(mut entries) => {
-                entries.retain(|entry| !self.packages.contains(entry));
-                let lacking = |entry| LackingPackage { entry, installed: InstalledVersion::None };
-                return Event::Lacking(entries.into_iter().map(lacking).collect());
-            }
-            PackageWork::Resolve(_) => return Event::Represented(Default::default()),
-            PackageWork::Snapshot(service) => {
-                let versions = self.packages.iter().map(|name| (name.clone(), String::new())).collect();
-                return Installation { service, enabled: self.enabled(), versions, ..Installation::default() }.into();
-            }
-            PackageWork::Simulate(order) => {
-                let mut packages = &order.removable & &self.packages;
-                // It conflicts with no package.
-                packages.remove("spam");
-                return Removals { units: packages.iter().map(|name| self.state(name)).collect(), packages }.into();
-            }
-            PackageWork::Install { .. } => {
-                self.packages.remove("old");
-                for name in ["d", "extra"].map(str::to_owned) {
-                    self.packages.insert(name.clone());
-                    self.units.entry(name).or_default().is_enabled = true;
-                }
-            }
             PackageWork::Reinstall(order) => {
                 self.packages = &(&self.packages - &order.removable) | &order.packages.into_iter().collect()
             }
-            PackageWork::Compare { before, .. } => {
-                let changed =
-                    self.packages.iter().filter(|name| !before.versions.contains_key(*name)).cloned().collect();
-                let units = (&self.enabled() - &before.enabled).into_iter().map(|unit| (unit.clone(), unit)).collect();
-                return Brought { changed, units, ..Brought::default() }.into();
-            }
-            PackageWork::SimulateRemoval(order) => return Event::Names(order.packages.into_iter().collect()),
-            PackageWork::Unknown(_) => return Event::Names(BTreeSet::new()),
-            PackageWork::SaveCopy(name) => {
-                self.copies.insert(name);
-                return Event::Remarks(Vec::new());
-            }
-            PackageWork::UnitsOf(name) => return Event::Units(vec![self.state(&name)]),
             PackageWork::Remove(names) => {
                 for name in names {
                     assert!(self.copies.contains(&name), "{name} has no copy");
@@ -379,14 +316,13 @@ impl Machine {
             PackageWork::DiscardCopy(name) => drop(self.copies.remove(&name)),
             PackageWork::MarkWanted(_) | PackageWork::Complete => {}
         }
-        Event::Done
     }
 
     fn enabled(&self) -> BTreeSet<String> {
         self.units.iter().filter(|(_, unit)| unit.is_enabled).map(|(name, _)| name.clone()).collect()
     }
 
-    fn state(&self, name: &str) -> UnitState {
+    pub(super) fn state(&self, name: &str) -> UnitState {
         let Unit { is_running, is_enabled, .. } = self.unit(name);
         let name = name.to_owned();
         let is_disabled = !is_enabled;
@@ -401,7 +337,7 @@ impl Machine {
         }
     }
 
-    fn change_unit(&mut self, verb: Verb, name: &str, history: &History) {
+    pub(super) fn change_unit(&mut self, verb: Verb, name: &str, history: &History) {
         let file = self.file(name, history);
         let unit = self.units.entry(name.to_owned()).or_default();
         match verb {
@@ -412,7 +348,7 @@ impl Machine {
         }
     }
 
-    fn run(&mut self, Command { service, kind, .. }: Command, servers: Servers<'_>) -> Ran {
+    pub(super) fn run(&mut self, Command { service, kind, .. }: Command, servers: Servers<'_>) -> Ran {
         let name = &service.name;
         for release in service.prerequisites.fetch.iter().map(release_of) {
             assert!(self.releases.contains(&release), "{kind:?} runs without the release {release}");
@@ -455,30 +391,6 @@ impl Machine {
         };
         self.checks.push((service.to_owned(), text));
         ran(service, "check", exit)
-    }
-}
-
-fn answer(query: Query, servers: Servers<'_>) -> Event {
-    let Servers { history, is_partial, broken } = servers;
-    match query {
-        Query::Fetch { from, to, ways_back, .. } => history.reverted(&from, number(&to.repos), &ways_back).into(),
-        Query::Services { is_managed: false, .. } => Event::Services(Arc::default()),
-        Query::Services { revisions, .. } => history.plan(&revisions).into(),
-        Query::Changes(request) => {
-            let partial = is_partial && broken != Some(Promise::Alone);
-            Event::Changes(Some(NodeChanges { partial, commits: Some(history.commits(&request)) }))
-        }
-        Query::ChangedServices { before, after } => {
-            Event::Names(history.changed(number(&before), number(&after)).into_iter().map(str::to_owned).collect())
-        }
-        Query::Continues { .. } => Event::Answer(broken != Some(Promise::Revert)),
-        Query::Removal { service, at, .. } => match history.removal(&service, number(&at)) {
-            Removal::Commit if broken == Some(Promise::LastFile) => Removal::Revert(Default::default()).into(),
-            removal => removal.into(),
-        },
-        Query::Clearance(_) => Clearance { unreviewed: Vec::new(), is_final: true }.into(),
-        Query::Acknowledgement(_) => Event::Answer(true),
-        Query::LacksFacts(_) | Query::SendFacts => Event::Answer(false),
     }
 }
 

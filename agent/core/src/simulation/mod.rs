@@ -10,6 +10,7 @@
 //! `ECCLUSTER_SEED=N` plays one seed.
 #![allow(clippy::unwrap_used)]
 
+mod driver;
 mod history;
 mod machine;
 mod promises;

@@ -9,16 +9,14 @@ use std::time::{Duration, Instant, SystemTime};
 
 use ec_wire::{ReportState, Target, Timers, Unconfirmed};
 
+use super::driver::{Driver, STEPS, run_until_killed};
 use super::history::{Flaw, History, Part, REPO, SERVICES, Text, heads, number};
 use super::machine::{Machine, Servers};
 use super::promises::require;
 use super::{Checked, Promise};
-use crate::work::queries::Query;
-use crate::{Action, Agent, AgentReport, Event, Followed, GRACE, Ledger, Now, Observed, Settings, Situation, Work};
+use crate::{Agent, AgentReport, Driver as _, Followed, GRACE, Heads, Ledger, Now, Observed, Settings, Situation};
 
 const CONFIRMATION: Duration = Duration::from_secs(60);
-/// An update of all services has about this many steps.
-const STEPS: usize = 80;
 
 pub(super) struct World {
     random: fastrand::Rng,
@@ -233,37 +231,26 @@ impl World {
     /// Returns false if the agent was killed. An even `killed_at` is before a step, and an odd one after it.
     fn run(&mut self, is_cut_off: bool, killed_at: Option<usize>) -> bool {
         let situation = Situation { newest: self.newest.clone(), has_waited: true, only_restores: false, is_cut_off };
-        let mut action = self.agent.start(situation, &self.observe());
-        for step in 0.. {
-            self.report = self.agent.ledger.take_report().or(self.report.take());
-            let Action::Perform(work) = action else { break };
-            if let Some(killed_at) = killed_at.filter(|killed_at| killed_at / 2 == step) {
-                let work_text: String = format!("{work:?}").chars().take(80).collect();
-                self.story.push(format!("the agent is killed {} {work_text}", ["before", "after"][killed_at % 2]));
-                if killed_at % 2 == 1 {
-                    self.perform(work, is_cut_off);
-                }
-                return false;
-            }
-            let event = self.perform(work, is_cut_off);
-            action = self.agent.handle(event, &self.observe());
-            assert!(step < 100 * STEPS, "the attempt does not end\n{}", self.story.join("\n"));
-        }
+        let (agent, driver) = self.parts();
+        let mut driver = Driver { is_cut_off, killed_at, ..driver };
+        let Some(rest) = run_until_killed(agent.attempt(&mut driver, situation)) else { return false };
+        rest.unwrap();
+        driver.store(&mut agent.ledger).unwrap();
         true
     }
 
-    fn perform(&mut self, work: Work, is_cut_off: bool) -> Event {
-        let is_under_way = self.machine.has_compared();
-        match work {
-            Work::Query(Query::Fetch { .. }) if is_cut_off => Event::Interrupted,
-            Work::Query(Query::Changes(_)) if is_under_way && self.broken == Some(Promise::LoadedOnce) => {
-                Event::Changes(None)
-            }
-            work => {
-                let servers = Servers { history: &self.history, is_partial: self.is_partial, broken: self.broken };
-                self.machine.perform(work, servers)
-            }
-        }
+    fn parts(&mut self) -> (&mut Agent, Driver<'_>) {
+        let driver = Driver {
+            seen: self.observe(),
+            machine: &mut self.machine,
+            servers: Servers { history: &self.history, is_partial: self.is_partial, broken: self.broken },
+            is_cut_off: false,
+            killed_at: None,
+            steps: 0,
+            report: &mut self.report,
+            story: &mut self.story,
+        };
+        (&mut self.agent, driver)
     }
 
     fn restart(&mut self) {
@@ -279,7 +266,7 @@ impl World {
         }
         self.agent = start(ledger, self.machine.boots);
         if self.machine.kill_agent() {
-            self.agent.forget_unbegun();
+            self.agent.ledger.forget_unbegun();
         }
         self.costly.clear();
     }
@@ -288,7 +275,7 @@ impl World {
         let is_at_risk = self.newest.as_ref().is_some_and(|newest| newest.timers.hold_ms.is_some());
         Observed {
             now: self.now,
-            tree: if self.machine.tree == 0 { Default::default() } else { heads(self.machine.tree) },
+            tree: Heads::new(),
             healthy: BTreeSet::new(),
             working: if is_at_risk { SERVICES.map(str::to_owned).into() } else { BTreeSet::new() },
             failing: self.failing.map(|name| (name.to_owned(), String::new())).into_iter().collect(),

@@ -4,50 +4,48 @@ use std::collections::BTreeMap;
 
 use ec_wire::actions::{Action, MAX_ACTIONS, Update, Verb};
 
-use super::{Context, Run, Step};
+use super::Change;
+use crate::context::Context;
 use crate::{Heads, Service};
 
-/// Adds to what has happened to a service in this list.
-pub(super) fn note(run: &mut Run, service: &str, verb: Verb) {
-    run.verbs.entry(service.to_owned()).and_modify(|known| *known = known.then(verb)).or_insert(verb);
-}
-
 /// Keeps the actions of an update for its reports. Those of the interims on its way stay.
-pub(super) fn record(cx: &mut Context<'_>) -> Vec<Step> {
-    let run = &*cx.run;
-    let mut verbs = run.verbs.clone();
-    for service in run.compared.installed.iter().chain(&run.compared.readers) {
+pub(super) fn record(cx: &mut Context<'_>, change: &Change<'_>) {
+    let mut verbs = cx.account.verbs.clone();
+    for service in change.compared.installed.iter().chain(&change.compared.readers) {
         verbs.entry(service.clone()).or_insert(Verb::Update);
     }
     if verbs.is_empty() {
-        return Vec::new();
+        return;
     }
 
-    let transition = &run.transition;
+    let transition = change.transition();
     let earlier = cx.ledger.reporting.update.take().filter(|(serial, _)| *serial == transition.serial);
     let mut update = earlier.map(|(_, update)| update).unwrap_or_default();
     update.to = numbers(&transition.to.revisions);
     update.actions.retain(|action| !verbs.contains_key(&action.service));
     for (service, verb) in verbs {
         begin_no_later_than(&mut update, transition.from.of(&service));
-        update.actions.push(action(run, &service, verb));
+        update.actions.push(action(change, &service, verb));
     }
     update.actions.truncate(MAX_ACTIONS);
     cx.ledger.reporting.update = Some((transition.serial, update));
-    Vec::new()
 }
 
 /// Returns what the update to the revisions of a trial run would do.
-pub(crate) fn planned(run: &Run) -> Vec<Action> {
-    let verb_of = |service: &Service| run.verbs.get(&service.name).copied().unwrap_or_else(|| usual_verb(run, service));
-    run.affected.iter().map(|service| action(run, &service.name, verb_of(service))).collect()
+pub(super) fn planned(cx: &Context<'_>, change: &Change<'_>) -> Vec<Action> {
+    let mut actions = Vec::new();
+    for service in &change.affected {
+        let verb = cx.account.verbs.get(&service.name).copied().unwrap_or_else(|| usual_verb(change, service));
+        actions.push(action(change, &service.name, verb));
+    }
+    actions
 }
 
 /// For a service whose `check` has not said what its `reload` is going to do.
-fn usual_verb(run: &Run, service: &Service) -> Verb {
-    if run.difference.stopping.contains(&service.name) {
+fn usual_verb(change: &Change<'_>, service: &Service) -> Verb {
+    if change.difference.stopping.contains(&service.name) {
         Verb::Stop
-    } else if !run.from.runs(&service.name) && !service.units.is_empty() {
+    } else if !change.plans.from.runs(&service.name) && !service.units.is_empty() {
         Verb::Start
     } else if service.reload.is_empty() {
         Verb::Update
@@ -60,8 +58,8 @@ fn usual_verb(run: &Run, service: &Service) -> Verb {
     }
 }
 
-fn action(run: &Run, service: &str, verb: Verb) -> Action {
-    let removed = run.compared.removed.get(service).into_iter().flatten();
+fn action(change: &Change<'_>, service: &str, verb: Verb) -> Action {
+    let removed = change.compared.removed.get(service).into_iter().flatten();
     Action::new(service, verb, removed.map(ToString::to_string).collect())
 }
 

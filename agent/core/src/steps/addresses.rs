@@ -6,65 +6,57 @@
 //! Before an update stops a service, the node *gives way*. One commit may stop the service on all nodes at once, so the
 //! node keeps each address that no other node can serve better.
 
-use std::collections::BTreeSet;
-
-use super::{Context, Step, units};
+use super::{Change, units};
+use crate::context::Context;
 use crate::footprint::Unready;
 use crate::work::node::NodeWork;
+use crate::{Halt, Services};
 
-/// Returns the steps that move the addresses which may need these services.
-pub(super) fn hand_over(cx: &Context<'_>, stopping: Vec<String>) -> Vec<Step> {
-    let Some(first) = stopping.first() else { return Vec::new() };
-    let reverted = stopping.iter().find(|service| !units::is_retired(cx, service));
-    match (reverted, has_no_service(cx)) {
-        (Some(service), true) => vec![become_unready(service.clone()), give_way(service)],
-        (Some(service), false) => vec![give_way(service)],
-        (None, true) => vec![give_way(first)],
-        (None, false) => {
-            let step = Step::of_node(NodeWork::CheckedByAddresses(stopping));
-            vec![step.then(|_, checked: BTreeSet<String>| checked.iter().take(1).map(|name| give_way(name)).collect())]
+/// Moves the addresses that may need these services.
+pub(super) async fn hand_over(cx: &mut Context<'_>, change: &Change<'_>, stopping: Vec<String>) -> Result<(), Halt> {
+    let Some(first) = stopping.first().cloned() else { return Ok(()) };
+    let reverted = stopping.iter().find(|service| !units::is_retired(cx, change, service)).cloned();
+    let cause = match (reverted, has_no_service(change.plan())) {
+        (Some(service), true) => {
+            become_unready(cx, &service).await?;
+            Some(service)
         }
+        (Some(service), false) => Some(service),
+        (None, true) => Some(first),
+        (None, false) => cx.checked_by_addresses(stopping).await?.pop_first(),
+    };
+    let Some(service) = cause else { return Ok(()) };
+    cx.change_node(NodeWork::GiveWay(service)).await
+}
+
+async fn become_unready(cx: &mut Context<'_>, service: &str) -> Result<(), Halt> {
+    if cx.is_unready().await? {
+        return Ok(());
     }
+    cx.ledger.footprint.unready = Unready::Withdrawn(service.to_owned());
+    cx.change_node(NodeWork::SetUnready(Some(format!("the agent stops {service}")))).await
 }
 
-fn give_way(service: &str) -> Step {
-    Step::of(service, NodeWork::GiveWay(service.to_owned()))
+/// Lets the node take addresses once nothing speaks against it.
+pub(super) async fn review_readiness(cx: &mut Context<'_>, plan: &Services, is_complete: bool) -> Result<(), Halt> {
+    let mut why = None;
+    if cx.is_unready().await? {
+        why = why_unready(cx, plan, is_complete);
+        cx.change_node(NodeWork::SetUnready(why.clone())).await?;
+    }
+    // A node whose last service is retired gives way until it gets another one.
+    if why.is_some() || !has_no_service(plan) {
+        cx.change_node(NodeWork::EndGivingWay).await?;
+    }
+    Ok(())
 }
 
-fn become_unready(service: String) -> Step {
-    Step::of_node(NodeWork::IsUnready).then(|cx, is_unready: bool| {
-        if is_unready {
-            return Vec::new();
-        }
-        let why = format!("the agent stops {service}");
-        cx.ledger.footprint.unready = Unready::Withdrawn(service);
-        vec![Step::of_node(NodeWork::SetUnready(Some(why)))]
-    })
-}
-
-/// Lets the node take addresses once nothing speaks against it. `is_complete`: all services have accepted their files.
-pub(crate) fn review_readiness(is_complete: bool) -> Step {
-    Step::of_node(NodeWork::IsUnready).then(move |cx, was_unready: bool| {
-        let mut steps = Vec::new();
-        let why = why_unready(cx, is_complete).filter(|_| was_unready);
-        // A node whose last service is retired gives way until it gets another one.
-        if why.is_some() || !has_no_service(cx) {
-            steps.push(Step::of_node(NodeWork::EndGivingWay));
-        }
-        if was_unready {
-            steps.insert(0, Step::of_node(NodeWork::SetUnready(why)));
-        }
-        steps
-    })
-}
-
-fn why_unready(cx: &Context<'_>, is_complete: bool) -> Option<String> {
-    let plan = cx.plan();
+fn why_unready(cx: &Context<'_>, plan: &Services, is_complete: bool) -> Option<String> {
     let footprint = &cx.ledger.footprint;
     let mut missing = match &footprint.unready {
         // The revert of one further service must not drain a whole fleet for good.
         Unready::Withdrawn(name) => {
-            return has_no_service(cx)
+            return has_no_service(plan)
                 .then(|| format!("the agent has stopped {name}, and the node has no other service"));
         }
         Unready::Replaced(former) => former.clone(),
@@ -81,6 +73,6 @@ fn why_unready(cx: &Context<'_>, is_complete: bool) -> Option<String> {
     Some(format!("the agent has installed no file for its service {}", idle.name))
 }
 
-fn has_no_service(cx: &Context<'_>) -> bool {
-    cx.plan().running().next().is_none()
+fn has_no_service(plan: &Services) -> bool {
+    plan.running().next().is_none()
 }

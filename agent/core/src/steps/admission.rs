@@ -3,81 +3,105 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use ec_wire::managed::Clearance;
 use ec_wire::{FailureCause, ReportState, epoch};
 
-use super::{Context, End, Step, upkeep};
-use crate::Refusal;
+use super::{Plans, plans, upkeep};
+use crate::context::Context;
+use crate::transition::Transition;
 use crate::work::files::FileWork;
-use crate::work::queries::Query;
+use crate::{Halt, Refusal, Setback};
 
 /// Between attempts while the node waits for the servers, for another program or for an operator.
 pub(super) const PAUSE: Duration = Duration::from_secs(3);
 /// Files that a message names.
 const NAMED: usize = 5;
 
+/// Reads the two plans of an update, and does what has to precede each.
+pub(super) async fn read_plans(cx: &mut Context<'_>, plans: &mut Plans) -> Result<(), Setback> {
+    report_fetch(cx, &plans.transition).await?;
+    plans.from = plans::read_from(cx, &plans.transition).await?;
+    check_out_early(cx, plans).await?;
+    // A `services.toml` that uses facts has no plan without them, so a new node cannot install its prerequisites first.
+    if owes_facts(cx) && cx.lacks_facts(&plans.transition.to.revisions).await? {
+        send_facts(cx).await?;
+    }
+    plans.to = plans::read_to(cx, &plans.transition).await?;
+    Ok(())
+}
+
 /// In a ring, nothing changes before the servers know that the node has the target. If it falls silent afterwards, that
 /// counts against the change. Otherwise it does not.
-pub(super) fn report_fetch(cx: &mut Context<'_>) -> Vec<Step> {
-    let serial = cx.run.transition.serial;
+async fn report_fetch(cx: &mut Context<'_>, transition: &Transition) -> Result<(), Halt> {
+    let serial = transition.serial;
     let has_result = cx.ledger.record.report.as_ref().is_some_and(|report| report.serial == serial);
-    if !cx.run.transition.in_rings || has_result || cx.memory.acknowledged == Some(serial) {
-        return Vec::new();
+    if !transition.in_rings || has_result || cx.memory.acknowledged == Some(serial) {
+        return Ok(());
     }
-    cx.announce(ReportState::Fetched, String::new());
-    vec![Step::of_node(Query::Acknowledgement(serial)).found(move |cx, is_stored: bool| {
-        if is_stored {
-            cx.memory.acknowledged = Some(serial);
-        } else {
-            cx.end(End::Postponed(PAUSE));
-        }
-    })]
+    cx.announce(transition, ReportState::Fetched, String::new());
+    if !cx.acknowledgement(serial).await? {
+        return Err(Halt::Postponed(PAUSE));
+    }
+    cx.memory.acknowledged = Some(serial);
+    Ok(())
 }
 
 /// Gives a new node its working copy before its services have accepted it, so that DuraVIP votes and logs are kept
 /// whatever becomes of them.
-pub(super) fn check_out_early(cx: &mut Context<'_>) -> Vec<Step> {
-    let is_read = cx.run.from.services().iter().any(|service| !service.paths.is_empty());
-    let heads = cx.run.transition.to.revisions.clone();
-    if !cx.memory.settings.is_managed || !cx.run.transition.from.is_empty() || is_read || cx.seen.tree == heads {
-        return Vec::new();
+async fn check_out_early(cx: &mut Context<'_>, plans: &Plans) -> Result<(), Halt> {
+    let is_read = plans.from.services().iter().any(|service| !service.paths.is_empty());
+    let heads = &plans.transition.to.revisions;
+    if !cx.memory.settings.is_managed || !plans.transition.from.is_empty() || is_read || cx.seen.tree == *heads {
+        return Ok(());
     }
-    vec![Step::of_node(FileWork::CheckOut(heads)), Step::listing("", upkeep::start_daemons)]
+    cx.change_files(FileWork::CheckOut(heads.clone())).await?;
+    upkeep::start_daemons(cx).await
+}
+
+/// What the servers have said about the desired plan.
+#[derive(Clone, Copy)]
+pub(super) enum Cleared {
+    /// They were not asked, because their last answer holds.
+    AsBefore,
+    /// With `is_final`, they judge all later commits with its services.
+    Anew { is_final: bool },
 }
 
 /// Asks whether the services would use files that were changed without `control`, unless the servers have judged each
 /// commit for these services.
-pub(super) fn ask_for_clearance(cx: &mut Context<'_>) -> Vec<Step> {
+pub(super) async fn ask_for_clearance(cx: &mut Context<'_>, plans: &Plans) -> Result<Cleared, Setback> {
+    let Plans { transition, from, to } = plans;
     if !cx.memory.settings.is_managed {
-        return Vec::new();
+        return Ok(Cleared::AsBefore);
     }
     if !cx.ledger.footprint.is_active {
         // From this report the servers learn that the node is managed.
-        cx.announce(ReportState::Fetched, String::new());
+        cx.announce(transition, ReportState::Fetched, String::new());
     }
     let footprint = &cx.ledger.footprint;
-    let heads = cx.run.transition.to.revisions.clone();
-    let has_unjudged_commits = !footprint.is_final && footprint.cleared != heads;
-    let is_all_new = !footprint.is_active || cx.run.from.layers != cx.run.to.layers || has_unjudged_commits;
-    if !is_all_new && cx.run.from.is_declared_like(&cx.run.to) {
-        return Vec::new();
+    let heads = &transition.to.revisions;
+    let has_unjudged_commits = !footprint.is_final && footprint.cleared != *heads;
+    let is_all_new = !footprint.is_active || from.layers != to.layers || has_unjudged_commits;
+    if !is_all_new && from.is_declared_like(to) {
+        return Ok(Cleared::AsBefore);
     }
-    if cx.run.to.is_all_local() {
-        cx.run.clearance = Some(true);
-        return Vec::new();
+    if to.is_all_local() {
+        return Ok(Cleared::Anew { is_final: true });
     }
-    vec![Step::of_node(Query::Clearance(heads)).found(move |cx, clearance| judge(cx, &clearance, is_all_new))]
+
+    let clearance = cx.clearance(heads).await?;
+    let mut paths = BTreeSet::new();
+    for file in &clearance.unreviewed {
+        if file.service.as_ref().is_none_or(|service| uses_new_files(cx, plans, service, is_all_new)) {
+            paths.insert(file.path.as_str());
+        }
+    }
+    if !paths.is_empty() {
+        return Err(await_review(cx, transition, &paths));
+    }
+    Ok(Cleared::Anew { is_final: clearance.is_final || !is_all_new })
 }
 
-fn judge(cx: &mut Context<'_>, clearance: &Clearance, is_all_new: bool) {
-    let counts = |service: &String| uses_new_files(cx, service, is_all_new);
-    let files = clearance.unreviewed.iter().filter(|file| file.service.as_ref().is_none_or(counts));
-    let paths: BTreeSet<&str> = files.map(|file| file.path.as_str()).collect();
-    if paths.is_empty() {
-        cx.run.clearance = Some(clearance.is_final || !is_all_new);
-        return;
-    }
-
+fn await_review(cx: &mut Context<'_>, transition: &Transition, paths: &BTreeSet<&str>) -> Setback {
     let named = paths.iter().take(NAMED).copied().collect::<Vec<_>>().join(", ");
     let more = if paths.len() > NAMED { format!(" and {} more", paths.len() - NAMED) } else { String::new() };
     let why = format!(
@@ -85,54 +109,45 @@ fn judge(cx: &mut Context<'_>, clearance: &Clearance, is_all_new: bool) {
          {named}{more}",
         cx.memory.settings.node
     );
-    if cx.run.transition.in_rings {
+    if transition.in_rings {
         // A refusal would revert the commit.
-        cx.wait(why, PAUSE);
-    } else {
-        cx.refuse(Refusal::new(why, FailureCause::Unreviewed.into()).transient());
+        return cx.wait(transition, why, PAUSE).into();
     }
+    Refusal::new(why, FailureCause::Unreviewed.into()).transient().into()
 }
 
-fn uses_new_files(cx: &Context<'_>, name: &str, is_all_new: bool) -> bool {
+fn uses_new_files(cx: &Context<'_>, plans: &Plans, name: &str, is_all_new: bool) -> bool {
     if cx.memory.settings.local.contains(name) {
         return false;
     }
-    let Some((before, after)) = cx.run.from.get(name).zip(cx.run.to.get(name)) else { return true };
+    let Some((before, after)) = plans.from.get(name).zip(plans.to.get(name)) else { return true };
     let has_same_blocks = before.declared_files.blocks().eq(after.declared_files.blocks());
     is_all_new || before.declaration != after.declaration || before.sources != after.sources || !has_same_blocks
 }
 
-/// A `services.toml` that uses facts has no plan without them, so a new node cannot install its prerequisites first.
-pub(super) fn send_facts_for_variables(cx: &mut Context<'_>) -> Vec<Step> {
-    if !cx.memory.settings.is_managed || cx.ledger.footprint.has_sent_facts {
-        return Vec::new();
-    }
-    let query = Query::LacksFacts(cx.run.transition.to.revisions.clone());
-    vec![Step::of_node(query).then(|cx, lacks_facts: bool| if lacks_facts { send_facts(cx) } else { Vec::new() })]
+fn owes_facts(cx: &Context<'_>) -> bool {
+    cx.memory.settings.is_managed && !cx.ledger.footprint.has_sent_facts
 }
 
 /// It follows the prerequisites, which may add facts.
-pub(super) fn send_facts(cx: &mut Context<'_>) -> Vec<Step> {
-    if !cx.memory.settings.is_managed || cx.ledger.footprint.has_sent_facts {
-        return Vec::new();
+pub(super) async fn send_facts(cx: &mut Context<'_>) -> Result<(), Halt> {
+    if !owes_facts(cx) {
+        return Ok(());
     }
-    vec![Step::of_node(Query::SendFacts).found(|cx, is_committed: bool| {
-        cx.ledger.footprint.has_sent_facts = true;
-        if is_committed {
-            // The target that has them is about to arrive, and templates may need it.
-            cx.end(End::Postponed(PAUSE));
-        }
-    })]
+    let is_committed = cx.send_facts().await?;
+    cx.ledger.footprint.has_sent_facts = true;
+    // The target that has them is about to arrive, and templates may need it.
+    if is_committed { Err(Halt::Postponed(PAUSE)) } else { Ok(()) }
 }
 
 /// Records the clearance, and which services the update withdraws and retires.
-pub(super) fn choose_removals(cx: &mut Context<'_>) -> Vec<Step> {
+pub(super) async fn choose_removals(cx: &mut Context<'_>, plans: &Plans, cleared: Cleared) -> Result<(), Halt> {
     if !cx.memory.settings.is_managed {
-        return Vec::new();
+        return Ok(());
     }
-    let transition = &cx.run.transition;
+    let transition = &plans.transition;
     let footprint = &mut cx.ledger.footprint;
-    if let Some(is_final) = cx.run.clearance {
+    if let Cleared::Anew { is_final } = cleared {
         footprint.cleared.clone_from(&transition.to.revisions);
         footprint.is_final = is_final;
     }
@@ -141,18 +156,16 @@ pub(super) fn choose_removals(cx: &mut Context<'_>) -> Vec<Step> {
     footprint.withdraws = false;
     footprint.retired.clear();
 
-    let mut steps = Vec::new();
-    for old in cx.run.from.managed().filter(|old| old.retires && cx.run.to.get(&old.name).is_none()) {
-        let name = old.name.clone();
-        let query = Query::Continues { from: transition.from.of(&name).clone(), to: transition.to.revisions.clone() };
-        steps.push(Step::of(&old.name, query).found(|cx, continues| retire(cx, name, continues)));
+    for old in plans.from.managed().filter(|old| old.retires && plans.to.get(&old.name).is_none()) {
+        let continues = cx.continues(transition.from.of(&old.name), &transition.to.revisions).await?;
+        retire(cx, transition, old.name.clone(), continues);
     }
-    steps
+    Ok(())
 }
 
 /// A history that has lost the declaration has not removed it.
-fn retire(cx: &mut Context<'_>, name: String, continues: bool) {
-    let is_restored = epoch::of_serial(cx.run.transition.serial) != epoch::of_serial(cx.ledger.record.applied_serial);
+fn retire(cx: &mut Context<'_>, transition: &Transition, name: String, continues: bool) {
+    let is_restored = epoch::of_serial(transition.serial) != epoch::of_serial(cx.ledger.record.applied_serial);
     let footprint = &mut cx.ledger.footprint;
     if continues && !footprint.withdrawn.contains(&name) {
         footprint.withdrawn.push(name.clone());

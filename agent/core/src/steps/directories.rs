@@ -3,65 +3,77 @@
 //! Invariant: a directory of the machine gets its owner and mode back if the commit that declares it does not stay. After
 //! any other commit it stays as it is, because the service's data may need that protection.
 
-use std::sync::Arc;
-
 use config_documents::schema::prerequisites::Directory;
 
-use super::{Context, Run, Step, prerequisites};
+use super::prerequisites::Due;
+use super::{Plans, prerequisites};
+use crate::context::Context;
 use crate::footprint::TakenDirectory;
+use crate::halt::despite_obstacle;
 use crate::transition::Course;
 use crate::work::prerequisites::AccountWork;
-use crate::{Event, MachinePath, Permissions, Service, Services};
+use crate::{Halt, MachinePath, Service, Services, Setback, Unmet};
 
 /// The file systems that are empty after every boot.
 const VOLATILE: [&str; 2] = ["/run/", "/dev/shm/"];
 
 /// A service without files does not start, so it gets no directory yet.
-pub(super) fn provide(cx: &mut Context<'_>) -> Vec<Step> {
-    let mut steps = reset_undone(cx);
-    for service in prerequisites::due(cx).iter().filter(|service| !service.is_idle) {
-        let is_new = |directory: &&Directory| declared(&cx.run.from).all(|known| known != *directory);
-        let new = service.prerequisites.directories.iter().filter(is_new);
-        steps.extend(new.map(|directory| note_former(&service.name, directory.clone())));
-        steps.extend(directories_of(cx, service));
+pub(super) async fn provide(cx: &mut Context<'_>, plans: &Plans, due: &Due) -> Result<(), Setback> {
+    for work in resets(cx, plans) {
+        let result = cx.change_accounts(work).await;
+        prerequisites::judge(cx, plans, "", result)?;
     }
-    steps
+    for service in due.services.iter().filter(|service| !service.is_idle) {
+        let result = provide_for(cx, plans, service).await;
+        prerequisites::judge(cx, plans, &service.name, result)?;
+    }
+    Ok(())
 }
 
-fn note_former(service: &str, directory: Directory) -> Step {
+async fn provide_for(cx: &mut Context<'_>, plans: &Plans, service: &Service) -> Result<(), Unmet> {
+    for directory in &service.prerequisites.directories {
+        if declared(&plans.from).all(|known| known != directory) {
+            note_former(cx, plans, &service.name, directory).await?;
+        }
+    }
+    make(cx, service).await
+}
+
+async fn note_former(cx: &mut Context<'_>, plans: &Plans, service: &str, directory: &Directory) -> Result<(), Unmet> {
     let path = MachinePath::new(&directory.path);
-    let step = Step::of(service, AccountWork::ReadPermissions(path.clone()));
-    let service = service.to_owned();
-    step.found(move |cx, former: Option<Permissions>| {
-        let taken = &mut cx.ledger.footprint.directories;
-        // Only a revert returns to an earlier declaration. Any other commit makes a new one.
-        if !cx.run.transition.reverted.services.contains_key(&service) {
-            taken.retain(|known| !known.is_settled || !is_of(known, &directory));
-        }
-        // An interrupted try has changed the directory already.
-        if let Some(former) = former.filter(|_| !taken.iter().any(|known| is_of(known, &directory))) {
-            let mode = directory.mode.map(|mode| mode.0);
-            taken.push(TakenDirectory { service, path, owner: directory.owner, mode, former, is_settled: false });
-        }
-    })
+    let former = cx.read_permissions(&path).await?;
+    let taken = &mut cx.ledger.footprint.directories;
+    // Only a revert returns to an earlier declaration. Any other commit makes a new one.
+    if !plans.reverts(service) {
+        taken.retain(|known| !known.is_settled || !is_of(known, directory));
+    }
+    // An interrupted try has changed the directory already.
+    if let Some(former) = former
+        && !taken.iter().any(|known| is_of(known, directory))
+    {
+        let service = service.to_owned();
+        let mode = directory.mode.map(|mode| mode.0);
+        taken.push(TakenDirectory { service, path, owner: directory.owner.clone(), mode, former, is_settled: false });
+    }
+    Ok(())
 }
 
 /// A way back needs the former owners and modes, and a reboot empties `/run`. Nothing may keep either from going on.
-pub(crate) fn restore(cx: &mut Context<'_>) -> Vec<Step> {
-    let log = |_: &mut Context<'_>, event| {
-        if let Event::Obstacle(error) = event {
-            tracing::warn!(%error, "a directory is not as declared");
-        }
-    };
-    let mut steps = reset_undone(cx);
-    steps.extend(cx.run.to.running().filter_map(|service| directories_of(cx, service)));
-    steps.into_iter().map(|step| step.on_any_answer(log)).collect()
+pub(crate) async fn restore(cx: &mut Context<'_>, plans: &Plans) -> Result<(), Halt> {
+    const CONSEQUENCE: &str = "a directory is not as declared";
+    for work in resets(cx, plans) {
+        despite_obstacle(cx.change_accounts(work).await, CONSEQUENCE)?;
+    }
+    for service in plans.to.running() {
+        despite_obstacle(make(cx, service).await, CONSEQUENCE)?;
+    }
+    Ok(())
 }
 
-/// Returns the steps that undo the declarations which have failed, or which the list takes back.
-fn reset_undone(cx: &mut Context<'_>) -> Vec<Step> {
-    let Run { transition, from, to, .. } = &*cx.run;
-    let mut steps = Vec::new();
+/// Returns the work that undoes the declarations which have failed, or which the list takes back.
+fn resets(cx: &mut Context<'_>, plans: &Plans) -> Vec<AccountWork> {
+    let Plans { transition, from, to } = plans;
+    let mut resets = Vec::new();
     for taken in cx.ledger.footprint.directories.iter_mut().rev().filter(|taken| !is_in(taken, to)) {
         // A later commit may have removed the service, which keeps its directories.
         let revert = transition.reverted.services.get(&taken.service);
@@ -71,24 +83,23 @@ fn reset_undone(cx: &mut Context<'_>) -> Vec<Step> {
             taken.is_settled = false;
         }
         if !taken.is_settled {
-            steps.push(Step::of_node(AccountWork::SetPermissions(taken.path.clone(), taken.former)));
+            resets.push(AccountWork::SetPermissions(taken.path.clone(), taken.former));
         }
     }
-    steps
+    resets
 }
 
 /// Forgets what no revert of the accepted plan can undo. After a refusal or a crash, no list may have undone it yet.
-pub(super) fn settle(cx: &mut Context<'_>) -> Vec<Step> {
-    let is_undone = |taken: &TakenDirectory| !taken.is_settled && !is_in(taken, &cx.run.to);
-    let mut steps = if cx.ledger.footprint.directories.iter().any(is_undone) { restore(cx) } else { Vec::new() };
-    let plan = Arc::clone(&cx.run.to);
-    steps.push(Step::recording("", move |footprint| {
-        footprint.directories.retain_mut(|taken| {
-            taken.is_settled |= is_in(taken, &plan);
-            taken.is_settled && declared(&plan).any(|directory| directory.path == taken.path.as_str())
-        });
-    }));
-    steps
+pub(super) async fn settle(cx: &mut Context<'_>, accepted: &Plans) -> Result<(), Halt> {
+    let plan = &accepted.to;
+    if cx.ledger.footprint.directories.iter().any(|taken| !taken.is_settled && !is_in(taken, plan)) {
+        restore(cx, accepted).await?;
+    }
+    cx.ledger.footprint.directories.retain_mut(|taken| {
+        taken.is_settled |= is_in(taken, plan);
+        taken.is_settled && declared(plan).any(|directory| directory.path == taken.path.as_str())
+    });
+    Ok(())
 }
 
 fn declared(plan: &Services) -> impl Iterator<Item = &Directory> {
@@ -104,36 +115,41 @@ fn is_of(taken: &TakenDirectory, directory: &Directory) -> bool {
     directory.path == taken.path.as_str() && directory.owner == taken.owner && mode == taken.mode
 }
 
-fn directories_of(cx: &Context<'_>, service: &Service) -> Option<Step> {
-    let directories = Some(service.prerequisites.directories.clone()).filter(|all| !all.is_empty())?;
-    let work = if cx.memory.settings.keeps_own_files && service.has_default_directories {
-        AccountWork::UnusedDirectories(directories)
+async fn make(cx: &mut Context<'_>, service: &Service) -> Result<(), Unmet> {
+    let directories = service.prerequisites.directories.clone();
+    if directories.is_empty() {
+        Ok(())
+    } else if cx.memory.settings.keeps_own_files && service.has_default_directories {
+        cx.change_accounts(AccountWork::UnusedDirectories(directories)).await
     } else {
-        AccountWork::Directories(directories)
-    };
-    Some(Step::of(&service.name, work))
+        cx.change_accounts(AccountWork::Directories(directories)).await
+    }
 }
 
 /// Lets a boot make the directories of the accepted services, and of those that the machine has kept, before it starts
 /// their units.
-pub(super) fn place_tmpfiles(cx: &mut Context<'_>) -> Vec<Step> {
+pub(super) async fn place_tmpfiles(cx: &mut Context<'_>, accepted: &Plans) -> Result<(), Setback> {
     if !cx.memory.settings.is_managed {
-        return Vec::new();
+        return Ok(());
     }
-    let plan = &cx.run.to;
-    let footprint = &mut cx.ledger.footprint;
-    let volatile = |name: &str| plan.get(name).filter(|service| !service.is_idle).map(|one| volatile_directories(one));
+    let plan = &accepted.to;
     let needy = plan.running().filter(|service| !volatile_directories(service).is_empty());
-    footprint.tmpfiles.extend(needy.map(|service| service.name.clone()));
+    cx.ledger.footprint.tmpfiles.extend(needy.map(|service| service.name.clone()));
 
-    let mut steps = Vec::new();
-    for name in footprint.tmpfiles.iter().filter(|name| !footprint.is_kept(name, plan)).cloned() {
-        let directories = volatile(&name).unwrap_or_default();
+    for name in cx.ledger.footprint.tmpfiles.clone() {
+        if cx.ledger.footprint.is_kept(&name, plan) {
+            continue;
+        }
+        let running = plan.get(&name).filter(|service| !service.is_idle);
+        let directories = running.map(|service| volatile_directories(service)).unwrap_or_default();
         let is_removed = directories.is_empty();
-        let step = Step::of(&name, AccountWork::Tmpfiles(name.clone(), directories));
-        steps.push(step.after(move |cx| cx.ledger.footprint.tmpfiles.retain(|other| !is_removed || *other != name)));
+        let result = cx.change_accounts(AccountWork::Tmpfiles(name.clone(), directories)).await;
+        if is_removed && result.is_ok() {
+            cx.ledger.footprint.tmpfiles.remove(&name);
+        }
+        prerequisites::judge(cx, accepted, &name, result)?;
     }
-    steps
+    Ok(())
 }
 
 fn volatile_directories(service: &Service) -> Vec<Directory> {

@@ -3,56 +3,94 @@
 //! On the way forward the working copy comes first, so that it tells a restarted agent whether anything has changed. On
 //! the way back the installed files come first, because local edits may keep the working copy from moving.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use ec_wire::ReportState;
 
-use super::{Context, End, Run, Step, units};
+use super::{Change, Plans, units};
+use crate::context::Context;
 use crate::transition::{Course, Transition};
-use crate::work::files::{Compared, Comparison, Desired, FileWork, Layers, Share, Undone};
-use crate::work::node::{NewProbation, NodeWork};
+use crate::work::files::{Comparison, Desired, FileWork, Layers, Share, Undone};
 use crate::work::units::FirewallWork;
-use crate::{Entry, Event, Heads, PendingUpdate, Service, Work};
+use crate::{Entry, Failure, Halt, Heads, PendingUpdate, Progress, Refusal, Setback};
+
+/// What a rollback has achieved.
+#[derive(Default)]
+pub(crate) struct Restored {
+    /// It has found installed files to restore.
+    pub(crate) has_files: bool,
+    /// Why local edits keep it from moving the working copy.
+    pub(crate) conflict: Option<String>,
+}
+
+impl Restored {
+    /// Whether it has given the services anything earlier to load.
+    pub(crate) fn has_gone_back(&self, rollback: &Transition) -> bool {
+        self.has_files || (rollback.has_earlier_revision() && self.conflict.is_none())
+    }
+}
 
 /// Finds the files that change, and the services that this affects.
-pub(super) fn compare(cx: &mut Context<'_>) -> Vec<Step> {
-    let transition = &cx.run.transition;
+pub(super) async fn compare<'p>(cx: &mut Context<'_>, mut change: Change<'p>) -> Result<Change<'p>, Setback> {
+    let transition = change.transition();
     let desired = match (transition.course, transition.way_back) {
-        (Course::Resume, _) => Desired::Journal { fallback: Some(resumed_layers(cx)) },
+        (Course::Resume, _) => Desired::Journal { fallback: Some(resumed_layers(cx, &change)) },
         (Course::Rollback, _) => Desired::Journal { fallback: None },
-        (Course::Return, Some(number)) => way_back(cx, number),
-        _ => Desired::Layers(layers(cx)),
+        (Course::Return, Some(number)) => way_back(cx, &change, number),
+        _ => Desired::Layers(changed_layers(cx, &change)),
     };
     let comparison = Comparison {
         from: transition.from.clone(),
         to: transition.to.clone(),
-        former: Arc::clone(&cx.run.from),
-        plan: cx.plan(),
-        withdrawn: cx.run.difference.withdrawn.clone(),
+        former: Arc::clone(&change.plans.from),
+        plan: Arc::clone(change.plan()),
+        withdrawn: change.difference.withdrawn.clone(),
         desired,
-        listed: transition.services.iter().chain(&cx.run.difference.redeclared).cloned().collect(),
+        listed: transition.services.iter().chain(&change.difference.redeclared).cloned().collect(),
     };
-    vec![Step::of_node(FileWork::Compare(Box::new(comparison))).found(note_changes)]
+    change.compared = cx.compare(comparison).await?;
+    change.affected = change.plan().services().iter().filter(|one| is_affected(&change, &one.name)).cloned().collect();
+
+    cx.account.affected = change.affected_names();
+    cx.account.problems.extend(change.compared.problem.clone());
+    if transition.course == Course::Return
+        && let Some(returning) = cx.ledger.way_back.returning_mut()
+    {
+        returning.note_compared(&change.compared);
+    }
+    if transition.course != Course::Trial {
+        cx.machine.end_runs(cx.account.affected.iter().chain(&change.difference.redeclared).cloned().collect()).await;
+    }
+    Ok(change)
+}
+
+fn is_affected(change: &Change<'_>, service: &String) -> bool {
+    let is_listed = change.transition().services.contains(service);
+    let is_reader = change.compared.readers.contains(service);
+    match change.course() {
+        Course::Resume | Course::Rollback => is_listed,
+        Course::Return => is_listed || is_reader,
+        _ => is_reader || change.compared.installed.contains(service) || change.difference.redeclared.contains(service),
+    }
 }
 
 /// Leaves the services alone that would have to load their files, and that the update does not load.
-fn resumed_layers(cx: &Context<'_>) -> Layers {
-    let mut layers = layers(cx);
-    for service in cx.plan().services() {
-        if service.loads() && !cx.run.transition.services.contains(&service.name) {
+fn resumed_layers(cx: &Context<'_>, change: &Change<'_>) -> Layers {
+    let mut layers = changed_layers(cx, change);
+    for service in change.plan().services() {
+        if service.loads() && !change.transition().services.contains(&service.name) {
             layers.untouched.insert(service.name.clone());
         }
     }
     layers
 }
 
-fn way_back(cx: &Context<'_>, number: u64) -> Desired {
-    let Transition { reverted, services, spared, .. } = &cx.run.transition;
+fn way_back(cx: &Context<'_>, change: &Change<'_>, number: u64) -> Desired {
+    let Transition { reverted, services, spared, .. } = change.transition();
     let returning = cx.ledger.way_back.returning().expect("a return lasts until the end of its list");
-    let plan = cx.plan();
-    let others = plan.services().iter().filter(|service| !services.contains(&service.name));
+    let others = change.plan().services().iter().filter(|service| !services.contains(&service.name));
     let fallback = Layers {
         untouched: others.map(|service| service.name.clone()).collect(),
         keeps_own_files: cx.memory.settings.keeps_own_files,
@@ -69,16 +107,24 @@ fn way_back(cx: &Context<'_>, number: u64) -> Desired {
     }
 }
 
-pub(super) fn layers(cx: &Context<'_>) -> Layers {
-    let run = &*cx.run;
-    let Transition { course, to, reverted, .. } = &run.transition;
+fn changed_layers(cx: &Context<'_>, change: &Change<'_>) -> Layers {
+    let mut layers = layers(cx, change.transition());
+    layers.is_limited &= !change.difference.is_redeclared;
+    for service in change.plans.from.services() {
+        if service.runs_containers() && units::is_retired(cx, change, &service.name) {
+            layers.undone.retired_containers.insert(service.name.clone());
+        }
+    }
+    layers
+}
+
+/// Returns how the files of the layers are planned, as far as that is known before the declarations are compared.
+pub(super) fn layers(cx: &Context<'_>, transition: &Transition) -> Layers {
+    let Transition { course, to, reverted, .. } = transition;
     let mut undone = Undone { after: reverted.after.clone(), ..Undone::default() };
     for (name, revert) in reverted.services.iter().filter(|(name, _)| !to.held.contains_key(*name)) {
         undone.paths.extend(revert.files.iter().cloned());
         undone.services.insert(name.clone());
-    }
-    for service in run.from.services().iter().filter(|one| one.runs_containers() && units::is_retired(cx, &one.name)) {
-        undone.retired_containers.insert(service.name.clone());
     }
     let is_untouched = |runs: &Heads| match course {
         // A service that is held at the target's revisions has failed with the machine's own declaration.
@@ -86,139 +132,155 @@ pub(super) fn layers(cx: &Context<'_>) -> Layers {
         Course::Restore => runs.is_empty(),
         _ => true,
     };
-    let forwarded = run.transition.forwarded();
+    let forwarded = transition.forwarded();
     let held = to.held.iter().filter(|(name, _)| !forwarded.contains(name));
     Layers {
         untouched: held.filter(|(_, held)| is_untouched(&held.runs)).map(|(name, _)| name.clone()).collect(),
-        is_limited: run.transition.is_limited && !run.difference.is_redeclared,
+        is_limited: transition.is_limited,
         only_lost: *course == Course::Restore,
         is_hypothetical: *course == Course::Trial,
         keeps_own_files: cx.memory.settings.keeps_own_files,
         undone,
-        keep_as: run.transition.way_back,
+        keep_as: transition.way_back,
     }
 }
 
-fn note_changes(cx: &mut Context<'_>, compared: Compared) {
-    let Transition { course, services, .. } = &cx.run.transition;
-    let is_affected = |name: &String| match course {
-        Course::Resume | Course::Rollback => services.contains(name),
-        Course::Return => services.contains(name) || compared.readers.contains(name),
-        _ => {
-            [&compared.installed, &compared.readers, &cx.run.difference.redeclared].iter().any(|set| set.contains(name))
-        }
-    };
-    cx.run.affected = cx.plan().services().iter().filter(|service| is_affected(&service.name)).cloned().collect();
-    if *course == Course::Return
-        && let Some(returning) = cx.ledger.way_back.returning_mut()
-    {
-        returning.note_compared(&compared);
-    }
-    cx.run.problems.extend(compared.problem.clone());
-    cx.run.compared = compared;
-}
-
-/// Ends a list that would change nothing, or comes too soon after the last one.
-pub(super) fn end_if_needless(cx: &mut Context<'_>) -> Vec<Step> {
-    let Transition { course, from, to, .. } = &cx.run.transition;
+/// Whether the list would change nothing.
+pub(super) fn is_needless(cx: &Context<'_>, change: &Change<'_>) -> bool {
+    let Transition { course, from, to, .. } = change.transition();
     let is_there = *course == Course::Restore || (from.runs_like(to) && cx.seen.tree == *to.tree());
-    if is_there && cx.run.affected.is_empty() && !cx.run.compared.has_journal {
-        cx.end(End::Unchanged);
-        return vec![Step::of_node(FileWork::Finish)];
-    }
-    if *course == Course::Restore {
-        return Vec::new();
-    }
-    if let Some(remaining) = debounce(cx) {
-        cx.end(End::Postponed(remaining));
-    }
-    Vec::new()
+    is_there && change.affected.is_empty() && !change.compared.has_journal
 }
 
-/// Returns how long the affected services have to be spared another reload.
-fn debounce(cx: &Context<'_>) -> Option<Duration> {
+pub(super) async fn end_needless(cx: &mut Context<'_>) -> Result<(), Halt> {
+    cx.finish().await?;
+    cx.change_files(FileWork::Abandon).await
+}
+
+/// Postpones a list that comes too soon after the last reload of an affected service.
+pub(super) fn debounce(cx: &Context<'_>, change: &Change<'_>) -> Result<(), Halt> {
     let mut remaining = Duration::ZERO;
-    for service in &cx.run.affected {
+    for service in &change.affected {
         if let Some(last) = cx.memory.switched.get(&service.name) {
             remaining = remaining.max((*last + service.debounce).saturating_duration_since(cx.seen.now.instant));
         }
     }
-    (!remaining.is_zero() && !cx.run.transition.skips_debounce).then_some(remaining)
+    if remaining.is_zero() || change.transition().skips_debounce { Ok(()) } else { Err(Halt::Postponed(remaining)) }
 }
 
-pub(super) fn stage(cx: &mut Context<'_>) -> Vec<Step> {
-    let Transition { course, to, reverted, .. } = &cx.run.transition;
-    let reason = if *course == Course::Trial { "trial run" } else { "update" };
-    vec![Step::of_node(FileWork::Stage { heads: to.tree().clone(), reverted: reverted.paths.clone(), reason })]
+pub(super) async fn stage(cx: &mut Context<'_>, transition: &Transition) -> Result<(), Setback> {
+    let reason = if transition.course == Course::Trial { "trial run" } else { "update" };
+    cx.stage(transition.to.tree(), &transition.reverted.paths, reason).await
 }
 
-/// Records all that an agent needs which is killed from now on, and then makes the installer's journal durable.
-pub(super) fn begin(cx: &mut Context<'_>) -> Vec<Step> {
-    let mut steps = Vec::new();
-    for service in &cx.run.affected {
-        for unit in &service.reloaded_units {
-            steps.extend(units::for_firewall(cx, &service.name, unit, FirewallWork::NoteDeclared));
-        }
+/// Discards what a list has compared and staged. After a failure, its rollback needs that, and after an error the attempt
+/// discards it.
+pub(crate) async fn abandon(cx: &mut Context<'_>, setback: &Setback) -> Result<(), Halt> {
+    match setback {
+        Setback::Failed(_) | Setback::Halt(Halt::Error(_)) => Ok(()),
+        Setback::Refused(_) | Setback::Halt(_) => cx.change_files(FileWork::Abandon).await,
     }
-    steps.extend(cx.run.difference.forgotten.iter().cloned().map(note_abandoned));
-    let begin = Step::of_node(FileWork::Begin).after(|cx| cx.run.has_begun = true);
-    if !cx.run.course().can_fail() {
-        steps.push(begin);
-        return steps;
+}
+
+/// Returns what a refusal is once files may have changed.
+pub(crate) fn failed_after(cx: &Context<'_>, refusal: Refusal) -> Failure {
+    let mut failure = refusal.failure;
+    failure.steps.splice(..0, cx.account.reports.clone());
+    failure
+}
+
+/// Records all that an agent needs which is killed from now on, and then makes the installer's journal durable. `broken`
+/// are the services that failed their probes just before the update.
+pub(super) async fn begin_update(
+    cx: &mut Context<'_>,
+    change: &Change<'_>,
+    progress: Option<Progress>,
+    broken: &BTreeSet<String>,
+) -> Result<(), Halt> {
+    note_former(cx, change).await?;
+    record_beginning(cx, change, progress, broken);
+    let begun = begin_recorded(cx).await;
+    if begun.is_err() {
+        cx.ledger.forget_unbegun();
     }
-    steps.push(Step::deciding("", record_beginning));
-    steps.extend([Step::of_node(Work::Pass("agent.begun")), begin, Step::of_node(Work::Pass("agent.install-begun"))]);
-    steps
+    begun?;
+    cx.pass("agent.install-begun").await
+}
+
+async fn begin_recorded(cx: &mut Context<'_>) -> Result<(), Halt> {
+    cx.pass("agent.begun").await?;
+    begin_journal(cx).await
+}
+
+/// Begins an installation that no rollback follows.
+pub(super) async fn begin(cx: &mut Context<'_>, change: &Change<'_>) -> Result<(), Halt> {
+    note_former(cx, change).await?;
+    begin_journal(cx).await
 }
 
 /// Makes the journal durable that the comparison has made in the place of a lost one.
-pub(super) fn begin_again(cx: &mut Context<'_>) -> Vec<Step> {
-    if cx.run.compared.has_journal { vec![Step::of_node(FileWork::Begin)] } else { Vec::new() }
+pub(super) async fn begin_again(cx: &mut Context<'_>, change: &Change<'_>) -> Result<(), Halt> {
+    if change.compared.has_journal { begin_journal(cx).await } else { Ok(()) }
 }
 
-/// Records the units of a service that the update forgets, if it loses files with secrets.
-fn note_abandoned(service: Arc<Service>) -> Step {
-    Step::of(&service.name, FileWork::HasSecrets(service.install.clone())).found(move |cx, has_secrets: bool| {
+async fn begin_journal(cx: &mut Context<'_>) -> Result<(), Halt> {
+    cx.make_durable_unless_returning()?;
+    cx.change_files(FileWork::Begin).await
+}
+
+/// Notes what only the files that are about to be replaced can say.
+async fn note_former(cx: &mut Context<'_>, change: &Change<'_>) -> Result<(), Halt> {
+    for unit in change.affected.iter().flat_map(|service| &service.reloaded_units) {
+        units::keep_rules(cx, unit, FirewallWork::NoteDeclared).await?;
+    }
+    // A service that the update forgets loses its files with secrets, and its units run on.
+    for service in &change.difference.forgotten {
+        let has_secrets = cx.has_secrets(&service.install).await?;
         let footprint = &mut cx.ledger.footprint;
         footprint.abandoned.remove(&service.name);
         if has_secrets {
-            footprint.abandoned.insert(service.name.clone(), footprint.units_of(&service));
+            footprint.abandoned.insert(service.name.clone(), footprint.units_of(service));
         }
-    })
+    }
+    Ok(())
 }
 
-fn record_beginning(cx: &mut Context<'_>) {
-    cx.announce(ReportState::Checked, String::new());
-    // Other services may be set up or stopped before their turn.
-    let gets_only_files = |service: &&Arc<Service>| {
-        service.prerequisites.setup.is_empty() && !cx.run.difference.redeclared.contains(&service.name)
-    };
-    cx.memory.unloaded = cx.run.affected.iter().filter(gets_only_files).map(|service| service.name.clone()).collect();
-    if let Some(entry) = cx.run.entry.take() {
-        let entry = completed(entry, cx);
+fn record_beginning(cx: &mut Context<'_>, change: &Change<'_>, progress: Option<Progress>, broken: &BTreeSet<String>) {
+    let transition = change.transition();
+    cx.announce(transition, ReportState::Checked, String::new());
+    cx.memory.unloaded.clear();
+    for service in &change.affected {
+        // Other services may be set up or stopped before their turn.
+        if service.prerequisites.setup.is_empty() && !change.difference.redeclared.contains(&service.name) {
+            cx.memory.unloaded.insert(service.name.clone());
+        }
+    }
+    if let Some(mut entry) = transition.entry.clone() {
+        complete_entry(cx, change, &mut entry, &(&cx.seen.working - broken));
+        if entry.in_rings {
+            entry.ties = progress.clone().map(Box::new);
+        }
         cx.ledger.way_back.add(entry);
     }
-    let loading = cx.run.affected.iter().filter(|service| service.loads());
+    let loading = change.affected.iter().filter(|service| service.loads());
     let services: Vec<String> = loading.map(|service| service.name.clone()).collect();
-    if !services.is_empty() || cx.run.compared.has_journal {
-        cx.ledger.record.pending = Some(pending_update(&cx.run.transition, services, &cx.seen.tree));
-        cx.ledger.progress = cx.run.progress.take();
+    if !services.is_empty() || change.compared.has_journal {
+        cx.ledger.record.pending = Some(pending_update(transition, services, &cx.seen.tree));
+        cx.ledger.progress = progress;
     }
 }
 
-/// Returns the entry of the way back with what the update is going to change.
-fn completed(mut entry: Entry, cx: &Context<'_>) -> Entry {
-    let Run { affected, difference, compared, broken, .. } = &*cx.run;
-    entry.services = affected.iter().map(|service| service.name.clone()).collect();
+/// Adds to the entry of the way back what the update is going to change.
+fn complete_entry(cx: &Context<'_>, change: &Change<'_>, entry: &mut Entry, working: &BTreeSet<String>) {
+    let Change { difference, compared, .. } = change;
+    entry.services = change.affected_names();
     entry.stopped = difference.stopping.iter().cloned().collect();
-    let reverted = &cx.run.transition.reverted;
+    let reverted = &change.transition().reverted;
     for earlier in cx.ledger.way_back.entries().iter().filter(|earlier| reverted.entries.contains(&earlier.number)) {
         entry.reverted.extend(earlier.services.iter().filter(|name| reverted.services.contains_key(*name)).cloned());
     }
     let judged: Vec<String> = entry.services.iter().chain(entry.inherited()).cloned().collect();
-    let working = &cx.seen.working - broken;
     entry.worked = judged.iter().filter(|name| working.contains(*name)).cloned().collect();
-    entry.ties = cx.run.progress.clone().filter(|_| entry.in_rings).map(Box::new);
     // Each service is listed after those that it names.
     for service in difference.plan.services().iter().filter(|service| !judged.contains(&service.name)) {
         let cause_of = |name| judged.iter().find(|changed| *changed == name).or(entry.dependants.get(name));
@@ -230,7 +292,6 @@ fn completed(mut entry: Entry, cx: &Context<'_>) -> Entry {
     entry.services.extend(difference.redeclared.iter().filter(|name| difference.plan.get(name).is_none()).cloned());
     entry.has_journal = compared.has_journal;
     entry.needs_tree = difference.is_redeclared || !compared.readers.is_empty() || compared.changes_documents;
-    entry
 }
 
 /// Returns the record of a transition. `tree` is where the working copy is.
@@ -246,106 +307,81 @@ pub(crate) fn pending_update(transition: &Transition, services: Vec<String>, tre
     }
 }
 
-pub(super) fn install(_: &mut Context<'_>) -> Vec<Step> {
-    let install = Step::of_node(FileWork::Install { is_repeated: false }).on_any_answer(|cx, event| {
-        let Event::Refused(refusal) = event else { return };
-        cx.refuse(refusal);
-        if !cx.run.course().can_fail() {
-            // No rollback follows.
-            cx.next(vec![Step::of_node(FileWork::Restore(Share::All)), Step::of_node(FileWork::Forget(Share::All))]);
+pub(super) async fn install(cx: &mut Context<'_>, change: &Change<'_>) -> Result<(), Setback> {
+    cx.change_files(FileWork::Exchange).await?;
+    let refusal = match cx.install().await {
+        Ok(()) => {
+            note_switch(cx, change);
+            return Ok(end_switch(cx, change).await?);
         }
-        cx.next(vec![Step::of_node(FileWork::AwaitExchange)]);
-    });
-    vec![Step::of_node(FileWork::Exchange), install, Step::listing("", end_switch)]
+        Err(Setback::Refused(refusal)) => *refusal,
+        Err(other) => return Err(other),
+    };
+    cx.change_files(FileWork::AwaitExchange).await?;
+    if !change.course().can_fail() {
+        // No rollback follows.
+        cx.restore(Share::All).await?;
+        cx.change_files(FileWork::Forget(Share::All)).await?;
+    }
+    Err(failed_after(cx, refusal).into())
 }
 
 /// Installs the files from before an accepted update.
-pub(super) fn install_former(cx: &mut Context<'_>) -> Vec<Step> {
-    let mut steps = vec![Step::of_node(FileWork::Install { is_repeated: true })];
-    if let Some(heads) = cx.run.transition.tree.clone().filter(|heads| *heads != cx.seen.tree) {
-        steps.push(Step::of_node(FileWork::MoveBack { heads, drops_edits: true }));
+pub(super) async fn install_former(cx: &mut Context<'_>, change: &Change<'_>) -> Result<(), Halt> {
+    cx.change_files(FileWork::InstallFormer).await?;
+    if let Some(heads) = change.transition().tree.clone().filter(|heads| *heads != cx.seen.tree) {
+        cx.change_files(FileWork::MoveBackOverEdits(heads)).await?;
     }
-    steps.push(Step::listing("", end_switch));
-    steps
+    note_switch(cx, change);
+    end_switch(cx, change).await
 }
 
 /// Puts the files back that the pending update has replaced.
-pub(super) fn restore(cx: &mut Context<'_>) -> Vec<Step> {
-    let restore = Step::of_node(FileWork::Restore(share(cx.run)));
-    let mut steps = vec![restore.found(|cx, has_restored| cx.run.has_restored = has_restored)];
-    if let Some(heads) = cx.run.transition.tree.clone() {
-        steps.push(Step::of_node(FileWork::MoveBack { heads, drops_edits: false }).on_any_answer(|cx, event| {
-            let Event::Refused(refusal) = event else { return };
-            cx.run.conflict = Some(refusal.failure.message);
-            if cx.run.transition.is_partial {
-                // The services that stay would run beside a working copy that belongs to no plan.
-                cx.end(End::Reached);
-            }
-        }));
+pub(super) async fn restore(cx: &mut Context<'_>, plans: &Plans) -> Result<Restored, Setback> {
+    let has_files = cx.restore(share(plans)).await?;
+    let Some(heads) = &plans.transition.tree else { return Ok(Restored { has_files, conflict: None }) };
+    match cx.move_back(heads).await {
+        Ok(()) => Ok(Restored { has_files, conflict: None }),
+        Err(Setback::Refused(refusal)) => Ok(Restored { has_files, conflict: Some(refusal.failure.message) }),
+        Err(other) => Err(other),
     }
-    steps.push(Step::listing("", end_switch));
-    steps
 }
 
 /// Returns the part of the installation that a rollback takes back.
-fn share(run: &Run) -> Share {
-    let Transition { from, to, is_partial, .. } = &run.transition;
+fn share(plans: &Plans) -> Share {
+    let Transition { from, to, is_partial, .. } = &plans.transition;
     if !is_partial {
         return Share::All;
     }
-    let mut entries = [run.from.entries(), run.to.entries()].concat();
+    let mut entries = [plans.from.entries(), plans.to.entries()].concat();
     entries.retain(|entry| to.held.contains_key(&entry.service) && !from.held.contains_key(&entry.service));
     Share::Of(entries)
 }
 
-/// Makes systemd and the readers of the working copy see the files.
-fn end_switch(cx: &mut Context<'_>) -> Vec<Step> {
-    for service in &cx.run.affected {
+pub(super) fn note_switch(cx: &mut Context<'_>, change: &Change<'_>) {
+    for service in &change.affected {
         cx.memory.switched.insert(service.name.clone(), cx.seen.now.instant);
     }
-    if cx.run.course() == Course::Rollback && !cx.run.has_gone_back() {
-        cx.run.affected.clear();
-    }
-    cx.announce(ReportState::Applied, String::new());
-    let mut steps = Vec::new();
+}
+
+/// Makes systemd and the readers of the working copy see the files.
+pub(super) async fn end_switch(cx: &mut Context<'_>, change: &Change<'_>) -> Result<(), Halt> {
+    cx.announce(change.transition(), ReportState::Applied, String::new());
     if cx.memory.settings.reloads {
-        steps.push(units::read_files(cx));
+        units::read_files(cx, change).await?;
     }
-    steps.push(Step::of_node(FileWork::AwaitExchange));
-    steps
+    cx.change_files(FileWork::AwaitExchange).await
 }
 
-/// Ends an installation whose files stay.
-pub(super) fn finish(cx: &mut Context<'_>) -> Vec<Step> {
-    let mut steps = vec![
-        Step::of_node(FileWork::Finish).found(|cx, remarks: Vec<String>| {
-            cx.run.remarks = [remarks, std::mem::take(&mut cx.memory.remarks)].concat();
-        }),
-        Step::of_node(Work::Pass("agent.install-recorded")),
-    ];
-    // Before the update is accepted, so that no report about it lacks them.
-    if cx.memory.settings.reloads && matches!(cx.run.course(), Course::Update | Course::Resume) {
-        steps.push(Step::of_node(NodeWork::Probations(probations(cx.run))));
-    }
-    steps
-}
-
-/// A change of `health` needs no reload, so it does not make a service affected. It needs a probe all the same.
-fn probations(run: &Run) -> BTreeMap<String, Option<NewProbation>> {
-    let has_other_health =
-        |service: &&Arc<Service>| run.from.get(&service.name).is_some_and(|former| former.health() != service.health());
-    let mut probations = BTreeMap::new();
-    for service in run.affected.iter().chain(run.to.services().iter().filter(has_other_health)) {
-        let is_testable = service.health().is_some() && !service.is_idle && !service.health_depends_on_users;
-        let from = run.transition.from.of(&service.name).clone();
-        let has_worked = !from.is_empty() && run.healthy.contains(&service.name) && !run.broken.contains(&service.name);
-        let probation = NewProbation { from, to: run.transition.to.of(&service.name).clone(), has_worked };
-        probations.insert(service.name.clone(), is_testable.then_some(probation));
-    }
-    probations
+/// Ends an installation whose files stay. Returns remarks for the operator.
+pub(super) async fn finish(cx: &mut Context<'_>) -> Result<Vec<String>, Halt> {
+    let mut remarks = cx.finish().await?;
+    remarks.append(&mut cx.memory.remarks);
+    cx.pass("agent.install-recorded").await?;
+    Ok(remarks)
 }
 
 /// Ends the installation of the files that a rollback has restored.
-pub(super) fn forget(cx: &mut Context<'_>) -> Vec<Step> {
-    vec![Step::of_node(FileWork::Forget(share(cx.run)))]
+pub(super) async fn forget(cx: &mut Context<'_>, plans: &Plans) -> Result<(), Halt> {
+    cx.change_files(FileWork::Forget(share(plans))).await
 }

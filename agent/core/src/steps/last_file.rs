@@ -3,23 +3,30 @@
 //!
 //! Invariant: the verdict depends on the history alone, and not on which of its revisions the node has seen.
 
-use std::sync::Arc;
+use std::collections::BTreeSet;
 
 use ec_wire::FailureCause;
 
-use super::{Context, Step};
+use super::{Change, Plans};
+use crate::context::Context;
 use crate::refusal::blame;
 use crate::revisions::revision_in;
-use crate::work::queries::{Query, Removal};
-use crate::{Heads, Refusal, Service};
+use crate::work::files::Removal;
+use crate::{Refusal, Service, Setback};
 
 /// How many commits are searched beyond those that the node lacks. An older removal of files is forgiven.
 const SEARCHED_COMMITS: u64 = 200;
 
-/// Guards the services that the plan leaves without files.
-pub(super) fn guard_plan(cx: &mut Context<'_>) -> Vec<Step> {
-    let is_emptied = |old: &&Arc<Service>| cx.run.to.get(&old.name).is_some_and(|new| loses_files(old, new));
-    cx.run.from.running().filter(is_emptied).map(|old| guard(old.name.clone())).collect()
+/// Guards the services that the plan leaves without files. Returns those that may lose them.
+pub(super) async fn guard_plan(cx: &mut Context<'_>, plans: &Plans) -> Result<BTreeSet<String>, Setback> {
+    let mut may_empty = BTreeSet::new();
+    for old in plans.from.running() {
+        if plans.to.get(&old.name).is_some_and(|new| loses_files(old, new)) {
+            guard(cx, plans, &old.name).await?;
+            may_empty.insert(old.name.clone());
+        }
+    }
+    Ok(may_empty)
 }
 
 /// The last file may give way to an edit, and a service that has only edits may lose them.
@@ -28,52 +35,51 @@ fn loses_files(old: &Service, new: &Service) -> bool {
 }
 
 /// Guards the services whose installed files all leave, although they still install directories.
-pub(super) fn guard_installed(cx: &mut Context<'_>) -> Vec<Step> {
-    let installs = |name: &&String| cx.run.to.get(name).is_some_and(|service| !service.directories().is_empty());
-    cx.run.compared.emptied.difference(&cx.run.may_empty).filter(installs).cloned().map(guard).collect()
-}
-
-fn guard(service: String) -> Step {
-    Step::listing("", |cx| {
-        let transition = &cx.run.transition;
-        if !transition.reverted.services.contains_key(&service) && !retires(cx, &service) {
-            return refuse(cx, &service, false);
+pub(super) async fn guard_installed(
+    cx: &mut Context<'_>,
+    change: &Change<'_>,
+    may_empty: &BTreeSet<String>,
+) -> Result<(), Setback> {
+    for name in change.compared.emptied.difference(may_empty) {
+        if change.plans.to.get(name).is_some_and(|service| !service.directories().is_empty()) {
+            guard(cx, change.plans, name).await?;
         }
-        let runs = transition.from.of(&service);
-        let target = transition.to.of(&service).clone();
-        // A stopped rollout and a restore take commits back without a commit.
-        let is_lower = target.iter().any(|(repo, head)| head.revision < revision_in(runs, repo));
-        let is_reverted = is_lower || !transition.reverted.forked.is_empty();
-        let lacked =
-            target.iter().map(|(repo, head)| head.revision.saturating_sub(revision_in(runs, repo))).sum::<u64>();
-        trace(cx, service, target, lacked + SEARCHED_COMMITS, is_reverted)
-    })
+    }
+    Ok(())
 }
 
-/// Asks why a service has no file at some revisions. `is_reverted`: a revert has led back to them.
-fn trace(cx: &Context<'_>, service: String, at: Heads, commits: u64, is_reverted: bool) -> Vec<Step> {
+async fn guard(cx: &mut Context<'_>, plans: &Plans, service: &str) -> Result<(), Setback> {
+    // The removal of a service that retires takes its files. It may have been declared again since, without any.
+    let retires = plans.from.get(service).is_some_and(|old| old.retires);
+    if !plans.reverts(service) && !retires {
+        return Err(refusal(cx, service, false).into());
+    }
+    let runs = plans.transition.from.of(service);
+    let mut at = plans.transition.to.of(service).clone();
+    // A stopped rollout and a restore take commits back without a commit.
+    let is_lower = at.iter().any(|(repo, head)| head.revision < revision_in(runs, repo));
+    let mut is_reverted = is_lower || !plans.transition.reverted.forked.is_empty();
+    let lacked: u64 = at.iter().map(|(repo, head)| head.revision.saturating_sub(revision_in(runs, repo))).sum();
+    let mut commits = lacked + SEARCHED_COMMITS;
     // A service that becomes idle also loses its rules for absent files.
-    let counts_absent = cx.run.to.get(&service).is_some_and(|new| new.is_idle);
-    let query = Query::Removal { service: service.clone(), at, commits, counts_absent };
-    vec![Step::of_node(query).then(move |cx, removal| match removal {
-        Removal::Revert(earlier) => trace(cx, service, earlier, SEARCHED_COMMITS, true),
-        Removal::Nothing | Removal::WithService if is_reverted => allow(cx, service),
-        Removal::WithService if retires(cx, &service) => allow(cx, service),
-        _ => refuse(cx, &service, is_reverted),
-    })]
+    let counts_absent = plans.to.get(service).is_some_and(|new| new.is_idle);
+
+    // Ask why it has no file, and again before each revert that has led there.
+    loop {
+        match cx.find_removal(service, &at, commits, counts_absent).await? {
+            Removal::Revert(earlier) => {
+                at = earlier;
+                commits = SEARCHED_COMMITS;
+                is_reverted = true;
+            }
+            Removal::Nothing | Removal::WithService if is_reverted => return Ok(()),
+            Removal::WithService if retires => return Ok(()),
+            _ => return Err(refusal(cx, service, is_reverted).into()),
+        }
+    }
 }
 
-/// Whether the removal of a service takes its files. It may have been declared again since, without any.
-fn retires(cx: &Context<'_>, service: &str) -> bool {
-    cx.run.from.get(service).is_some_and(|old| old.retires)
-}
-
-fn allow(cx: &mut Context<'_>, service: String) -> Vec<Step> {
-    cx.run.may_empty.insert(service);
-    Vec::new()
-}
-
-fn refuse(cx: &mut Context<'_>, service: &str, is_reverted: bool) -> Vec<Step> {
+fn refusal(cx: &Context<'_>, service: &str, is_reverted: bool) -> Refusal {
     let advice = if is_reverted {
         ", and had files before the reverted commit; commit a file for it"
     } else if cx.memory.settings.local.contains(service) {
@@ -82,6 +88,5 @@ fn refuse(cx: &mut Context<'_>, service: &str, is_reverted: bool) -> Vec<Step> {
         "; remove it from services.toml to keep its files, except those with secrets"
     };
     let why = format!("{service} would be left without any file{advice}");
-    cx.refuse(Refusal::new(why, blame(service, FailureCause::Change)));
-    Vec::new()
+    Refusal::new(why, blame(service, FailureCause::Change))
 }

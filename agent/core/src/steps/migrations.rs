@@ -8,8 +8,9 @@
 
 use std::collections::BTreeSet;
 
-use super::setup::{describe, warn};
-use super::{Context, Step};
+use super::Plans;
+use super::setup::describe;
+use crate::context::Context;
 use crate::migration::{MigrationRecord, MigrationState};
 use crate::transition::Course;
 use crate::{Migration, Services};
@@ -18,14 +19,13 @@ use crate::{Migration, Services};
 const REMEMBERED: usize = 32;
 
 /// Records the migrations that an update has to run, and those that it reverts.
-pub(super) fn schedule(cx: &mut Context<'_>) -> Vec<Step> {
-    let transition = &cx.run.transition;
-    let services = cx.run.from.managed().chain(cx.run.to.managed());
+pub(super) fn schedule(cx: &mut Context<'_>, plans: &Plans) {
+    let services = plans.from.managed().chain(plans.to.managed());
     let names: BTreeSet<&String> = services.map(|service| &service.name).collect();
-    for name in names.into_iter().filter(|name| !transition.to.held.contains_key(*name)) {
-        let accepted = migrations_in(&cx.run.from, name);
-        let desired = migrations_in(&cx.run.to, name);
-        let revert = transition.reverted.services.get(name);
+    for name in names.into_iter().filter(|name| !plans.holds(name)) {
+        let accepted = migrations_in(&plans.from, name);
+        let desired = migrations_in(&plans.to, name);
+        let revert = plans.transition.reverted.services.get(name);
         let records = cx.ledger.footprint.migrations.entry(name.clone()).or_default();
 
         records.retain(|record| record.state != MigrationState::Due);
@@ -40,7 +40,6 @@ pub(super) fn schedule(cx: &mut Context<'_>) -> Vec<Step> {
         }
     }
     cx.ledger.footprint.migrations.retain(|_, records| !records.is_empty());
-    Vec::new()
 }
 
 /// The record of an earlier try of the same update stays.
@@ -54,11 +53,10 @@ fn add_due(records: &mut Vec<MigrationRecord>, migration: &Migration) {
     }
 }
 
-pub(super) fn is_due(cx: &Context<'_>, service: &str, migration: &Migration) -> bool {
+pub(super) fn is_due(cx: &Context<'_>, plans: &Plans, service: &str, migration: &Migration) -> bool {
     let mut records = cx.ledger.footprint.migrations.get(service).into_iter().flatten();
     let state = records.find(|record| record.migration == *migration).map(|record| record.state);
-    let goes_forward = matches!(cx.run.course(), Course::Update | Course::Resume);
-    goes_forward && matches!(state, Some(MigrationState::Due | MigrationState::Begun))
+    plans.course().is_update() && matches!(state, Some(MigrationState::Due | MigrationState::Begun))
 }
 
 pub(super) fn set_state(cx: &mut Context<'_>, service: &str, migration: &Migration, state: MigrationState) {
@@ -76,42 +74,41 @@ pub(super) fn forget(cx: &mut Context<'_>, service: &str, migration: &Migration)
 }
 
 /// Names the migrations that have run for a plan which the list takes back, and forgets them. So a redo runs them again.
-pub(super) fn report_lasting(cx: &mut Context<'_>) -> Vec<Step> {
+pub(super) fn report_lasting(cx: &mut Context<'_>, plans: &Plans) {
     for (service, records) in std::mem::take(&mut cx.ledger.footprint.migrations) {
-        let (left, kept): (Vec<_>, Vec<_>) = records.into_iter().partition(|record| is_left(cx, &service, record));
+        let (left, kept): (Vec<_>, Vec<_>) = records.into_iter().partition(|record| is_left(plans, &service, record));
         for record in left.iter().filter(|record| record.state != MigrationState::Due) {
-            report(cx, &service, record);
+            report(cx, plans, &service, record);
         }
         if !kept.is_empty() {
             cx.ledger.footprint.migrations.insert(service, kept);
         }
     }
-    Vec::new()
 }
 
 /// Whether the list takes back the plan that a migration belongs to.
-fn is_left(cx: &Context<'_>, service: &str, record: &MigrationRecord) -> bool {
-    if migrations_in(&cx.run.to, service).contains(&record.migration) {
+fn is_left(plans: &Plans, service: &str, record: &MigrationRecord) -> bool {
+    if migrations_in(&plans.to, service).contains(&record.migration) {
         return false;
     }
-    let was_planned = migrations_in(&cx.run.from, service).contains(&record.migration);
+    let was_planned = migrations_in(&plans.from, service).contains(&record.migration);
     let is_accepted = record.state == MigrationState::Accepted;
-    match cx.run.course() {
+    match plans.course() {
         Course::Return => was_planned,
         Course::Rollback => was_planned && !is_accepted,
         // A held service gets another try.
-        _ => !is_accepted && !cx.run.transition.to.held.contains_key(service),
+        _ => !is_accepted && !plans.holds(service),
     }
 }
 
-fn report(cx: &mut Context<'_>, service: &str, record: &MigrationRecord) {
+fn report(cx: &mut Context<'_>, plans: &Plans, service: &str, record: &MigrationRecord) {
     let command = describe(record.migration.command());
     let extent = if record.state == MigrationState::Begun { "has run in part" } else { "has run" };
     let remark = format!("the migration {command} of {service} {extent}, and its effects stay");
-    if cx.run.course().leads_back() {
-        cx.run.problems.push(remark);
+    if plans.course().leads_back() {
+        cx.account.problems.push(remark);
     } else {
-        warn(cx, service, remark);
+        cx.account.warn_and_log(service, "remark", remark);
     }
 }
 

@@ -4,206 +4,197 @@
 //! is either started or disabled. The state before an installation is durable, so that holds after a power cut, too.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use ec_wire::ReportState;
 
-use super::{Context, Step, prerequisites, replaced};
+use super::prerequisites::Due;
+use super::{Plans, prerequisites, replaced};
+use crate::context::Context;
 use crate::services::is_same_unit;
 use crate::transition::Course;
 use crate::work::prerequisites::{
-    Brought, InstalledVersion, LackingPackage, Obstacle, Order, PackageWork, Removals, Represented,
+    Brought, InstalledVersion, LackingPackage, Obstacle, Order, PackageWork, Represented,
 };
-use crate::work::units::{UnitWork, Verb};
-use crate::{Event, Footprint, Installation, MachinePath, Service};
+use crate::work::units::Verb;
+use crate::{Footprint, Halt, Installation, MachinePath, Service, Services, Setback, Unmet};
 
 /// Ends an installation that a crash has interrupted.
-pub(super) fn complete(cx: &mut Context<'_>) -> Vec<Step> {
-    let begun = cx.ledger.footprint.installation.as_ref().filter(|_| cx.memory.settings.is_managed);
-    let Some(before) = begun.cloned() else { return Vec::new() };
-    let service = before.service.clone();
-    let mut steps = vec![Step::of(&service, PackageWork::Complete)];
+pub(super) async fn complete(cx: &mut Context<'_>, plans: &Plans) -> Result<(), Setback> {
+    if !cx.memory.settings.is_managed {
+        return Ok(());
+    }
+    let Some(before) = cx.ledger.footprint.installation.clone() else { return Ok(()) };
+    let result = complete_begun(cx, &plans.to, &before).await;
+    prerequisites::judge(cx, plans, &before.service, result)
+}
+
+async fn complete_begun(cx: &mut Context<'_>, plan: &Services, before: &Installation) -> Result<(), Unmet> {
+    cx.change_packages(PackageWork::Complete).await?;
     if before.boot_id != cx.memory.settings.boot_id {
-        let compare = Step::of(&service, PackageWork::Compare { before: before.clone(), units: Vec::new() });
-        steps.push(compare.then(move |cx, brought: Brought| stop_booted(&cx.ledger.footprint, &before, &brought)));
+        // A reboot starts the units that new packages have enabled, with the packages' own configuration.
+        let brought = cx.compare_packages(before, Vec::new()).await?;
+        for (unit, package) in new_units(&cx.ledger.footprint, &brought) {
+            if !before.versions.contains_key(&package) {
+                cx.change_unit(Verb::Stop, &unit).await?;
+            }
+        }
     }
-    steps.push(Step::listing(&service, end_installation));
-    steps
+    end_installation(cx, plan, Ok(())).await
 }
 
-/// A reboot starts the units that new packages have enabled, with the packages' own configuration.
-fn stop_booted(footprint: &Footprint, before: &Installation, brought: &Brought) -> Vec<Step> {
-    let new = new_units(footprint, brought).into_iter().filter(|(_, package)| !before.versions.contains_key(package));
-    new.map(|(unit, _)| Step::of(&before.service, UnitWork::Change(Verb::Stop, unit))).collect()
-}
-
-pub(super) fn install(cx: &mut Context<'_>) -> Vec<Step> {
+pub(super) async fn install(cx: &mut Context<'_>, plans: &Plans, due: &Due) -> Result<(), Setback> {
     // A node that is cut off must not wait for a mirror.
-    if cx.run.course() == Course::Return && !cx.run.transition.follows_servers {
-        return Vec::new();
+    if plans.course() == Course::Return && !plans.transition.follows_servers {
+        return Ok(());
     }
-    let mut steps = Vec::new();
     let mut names = BTreeSet::new();
-    for service in prerequisites::due(cx) {
+    for service in &due.services {
         names.extend(service.package_names().map(str::to_owned));
-        if !service.packages.is_empty() || cx.run.renewed.contains(&service.name) {
-            let step = Step::of(&service.name, PackageWork::Lacking(service.packages.clone()));
-            steps.push(step.then(|cx, lacking| order(cx, service, lacking)));
+        let has_new_sources = due.renewed.contains(&service.name);
+        if !service.packages.is_empty() || has_new_sources {
+            let result = install_for(cx, plans, service, has_new_sources).await;
+            prerequisites::judge(cx, plans, &service.name, result)?;
         }
     }
     if !names.is_empty() {
         // The machine may have one of them only as the dependency of another package.
-        steps.push(Step::of_node(PackageWork::MarkWanted(names)));
+        let result = cx.change_packages(PackageWork::MarkWanted(names)).await;
+        prerequisites::judge(cx, plans, "", result)?;
     }
-    steps.push(Step::listing("", resolve_new_names));
-    steps
+    let result = resolve_new_names(cx, plans).await;
+    prerequisites::judge(cx, plans, "", result)
 }
 
-/// A metapackage gets the units that earlier installations have brought. The start of an agent alone gives it none.
-fn resolve_new_names(cx: &mut Context<'_>) -> Vec<Step> {
-    let names = &cx.run.to.packages() - &cx.run.from.packages();
-    if names.is_empty() || cx.ledger.footprint.brought.is_empty() {
-        return Vec::new();
-    }
-    vec![Step::of_node(PackageWork::Resolve(names)).found(|cx, Represented(by_name)| {
-        let brought = &mut cx.ledger.footprint.brought;
-        for (name, packages) in by_name {
-            let units: Vec<String> =
-                packages.iter().filter_map(|package| brought.get(package)).flatten().cloned().collect();
-            if !units.is_empty() {
-                brought.entry(name).or_default().extend(units);
-            }
-        }
-    })]
-}
-
-/// An installed package gets another version only from a commit that names it anew, and no lower one from a revert.
-/// A service that runs with a provider of the name keeps that provider, until its `replaces` changes.
-fn is_due(cx: &Context<'_>, service: &str, lacking: &LackingPackage) -> bool {
-    let is_named_anew = cx.run.from.get(service).is_none_or(|former| !former.packages.contains(&lacking.entry));
-    let is_revert = is_reverted(cx, service);
-    let is_first_start = !cx.run.from.runs(service) && cx.run.to.runs(service);
-    match lacking.installed {
-        InstalledVersion::None | InstalledVersion::Unfinished => true,
-        InstalledVersion::Lower => is_named_anew,
-        InstalledVersion::Provider => (is_named_anew || is_first_start || replaces_others(cx, service)) && !is_revert,
-        InstalledVersion::Higher(_) => is_named_anew && !is_revert,
-    }
-}
-
-fn replaces_others(cx: &Context<'_>, service: &str) -> bool {
-    let both = cx.run.from.get(service).zip(cx.run.to.get(service));
-    both.is_some_and(|(old, new)| old.prerequisites.replaces != new.prerequisites.replaces)
-}
-
-pub(super) fn is_reverted(cx: &Context<'_>, service: &str) -> bool {
-    cx.run.course() == Course::Return || cx.run.transition.reverted.services.contains_key(service)
-}
-
-/// Returns the files of a service's sources if the update changes one. No source blocks a revert.
-fn judged_sources(cx: &Context<'_>, service: &str) -> Vec<MachinePath> {
-    if !cx.run.renewed.contains(service) || is_reverted(cx, service) {
-        return Vec::new();
-    }
-    let own = cx.ledger.footprint.sources.iter().filter(|(_, source)| source.service == service);
-    own.map(|(path, _)| path.clone()).collect()
-}
-
-fn order(cx: &mut Context<'_>, service: Arc<Service>, lacking: Vec<LackingPackage>) -> Vec<Step> {
-    let name = service.name.clone();
-    let packages: Vec<String> = lacking.into_iter().filter(|one| is_due(cx, &name, one)).map(|one| one.entry).collect();
-    if packages.is_empty() && !cx.run.renewed.contains(&name) {
-        return Vec::new();
+async fn install_for(
+    cx: &mut Context<'_>,
+    plans: &Plans,
+    service: &Service,
+    has_new_sources: bool,
+) -> Result<(), Unmet> {
+    let name = &service.name;
+    let lacking = cx.lacking_packages(&service.packages).await?;
+    let packages: Vec<String> =
+        lacking.into_iter().filter(|one| is_due(plans, name, one)).map(|one| one.entry).collect();
+    if packages.is_empty() && !has_new_sources {
+        return Ok(());
     }
     if !packages.is_empty() {
-        cx.announce(ReportState::Fetched, format!("installs the packages {}", service.packages.join(" ")));
+        let activity = format!("installs the packages {}", service.packages.join(" "));
+        cx.announce(&plans.transition, ReportState::Fetched, activity);
     }
-    let fixed = cx.run.to.packages();
-    let mut removable = cx.run.to.removed_packages();
+    let fixed = plans.to.packages();
+    let mut removable = plans.to.removed_packages();
     removable.extend(service.prerequisites.replaces.iter().cloned());
     removable.retain(|name| !fixed.contains(name));
-    let judged_sources = judged_sources(cx, &name);
+    // No source blocks a revert.
+    let judges_sources = has_new_sources && !is_reverted(plans, name);
+    let judged_sources = if judges_sources { sources_of(&cx.ledger.footprint, name) } else { Vec::new() };
     let order = Order { packages, removable, fixed, refreshes: service.sources.is_some(), judged_sources };
-    let simulation = within_installation(&name, PackageWork::Simulate(order.clone()), move |cx, event| {
-        let Event::Removals(removals) = event else { unreachable!("{event:?} is no result of a simulation") };
-        after_simulation(cx, &service, order, removals)
-    });
-    installation(&name, simulation)
+
+    begin_installation(cx, name).await?;
+    let result = simulate_and_install(cx, service, order).await;
+    end_installation(cx, &plans.to, result).await
 }
 
-fn after_simulation(cx: &mut Context<'_>, service: &Service, order: Order, removals: Removals) -> Vec<Step> {
+async fn simulate_and_install(cx: &mut Context<'_>, service: &Service, order: Order) -> Result<(), Unmet> {
+    let removals = cx.simulate_installation(&order).await?;
     let replaces = !removals.packages.is_empty();
     // A service without files does not start, so it must not remove what does its work so far.
     if order.packages.is_empty() || (service.is_idle && replaces) {
-        return Vec::new();
+        return Ok(());
     }
     if replaces {
         replaced::note_packages(&mut cx.ledger.footprint, &service.name, removals);
     }
-    let name = service.name.clone();
-    vec![within_installation(&service.name, PackageWork::Install { order, replaces }, |cx, event| {
-        if let Event::Remarks(warnings) = event {
-            cx.memory.unreported.entry(name.clone()).or_default().warnings.extend(warnings);
+    let warnings = cx.install_packages(order, replaces).await?;
+    cx.memory.unreported.entry(service.name.clone()).or_default().warnings.extend(warnings);
+    cx.memory.got_packages.insert(service.name.clone());
+    Ok(())
+}
+
+/// A metapackage gets the units that earlier installations have brought. The start of an agent alone gives it none.
+async fn resolve_new_names(cx: &mut Context<'_>, plans: &Plans) -> Result<(), Unmet> {
+    let names = &plans.to.packages() - &plans.from.packages();
+    if names.is_empty() || cx.ledger.footprint.brought.is_empty() {
+        return Ok(());
+    }
+    let Represented(by_name) = cx.resolve_packages(names).await?;
+    let brought = &mut cx.ledger.footprint.brought;
+    for (name, packages) in by_name {
+        let units: Vec<String> =
+            packages.iter().filter_map(|package| brought.get(package)).flatten().cloned().collect();
+        if !units.is_empty() {
+            brought.entry(name).or_default().extend(units);
         }
-        cx.memory.got_packages.insert(name);
-        Vec::new()
-    })]
+    }
+    Ok(())
 }
 
-/// Puts a step that changes packages between the two looks at the machine.
-pub(super) fn installation(service: &str, step: Step) -> Vec<Step> {
-    let snapshot = Step::of(service, PackageWork::Snapshot(service.to_owned()));
-    vec![
-        snapshot.found(|cx, before: Installation| {
-            let boot_id = cx.memory.settings.boot_id.clone();
-            cx.ledger.footprint.installation = Some(Installation { boot_id, ..before });
-        }),
-        step,
-        Step::listing(service, end_installation),
-    ]
-}
-
-/// Returns a step after whose failure the installation is still ended.
-pub(super) fn within_installation(
-    service: &str,
-    work: PackageWork,
-    follow: impl FnOnce(&mut Context<'_>, Event) -> Vec<Step> + Send + Sync + 'static,
-) -> Step {
-    let name = service.to_owned();
-    Step::of(service, work).on_any_answer(move |cx, event| {
-        let Event::Obstacle(obstacle) = event else {
-            let steps = follow(cx, event);
-            return cx.next(steps);
-        };
-        if matches!(obstacle, Obstacle::Busy) {
-            // While another program installs, what changes is not ours.
-            cx.ledger.footprint.installation = None;
+/// An installed package gets another version only from a commit that names it anew, and no lower one from a revert.
+/// A service that runs with a provider of the name keeps that provider, until its `replaces` changes.
+fn is_due(plans: &Plans, service: &str, lacking: &LackingPackage) -> bool {
+    let is_named_anew = plans.from.get(service).is_none_or(|former| !former.packages.contains(&lacking.entry));
+    let is_revert = is_reverted(plans, service);
+    let is_first_start = !plans.from.runs(service) && plans.to.runs(service);
+    match lacking.installed {
+        InstalledVersion::None | InstalledVersion::Unfinished => true,
+        InstalledVersion::Lower => is_named_anew,
+        InstalledVersion::Provider => {
+            (is_named_anew || is_first_start || replaces_others(plans, service)) && !is_revert
         }
-        prerequisites::meet_obstacle(cx, &name, obstacle);
-        cx.next(vec![Step::listing(&name, end_installation)]);
-    })
+        InstalledVersion::Higher(_) => is_named_anew && !is_revert,
+    }
 }
 
-/// Compares packages and units with those before the installation.
-fn end_installation(cx: &mut Context<'_>) -> Vec<Step> {
-    let Some(before) = cx.ledger.footprint.installation.clone() else { return Vec::new() };
-    let service = before.service.clone();
-    let units = cx.run.to.get(&service).map(|service| service.units.clone()).unwrap_or_default();
-    vec![Step::of(&service, PackageWork::Compare { before: before.clone(), units }).then(|cx, brought: Brought| {
-        let resolve = Step::of(&before.service, PackageWork::Resolve(cx.run.to.packages()));
-        vec![resolve.then(|cx, represented: Represented| {
-            let mut steps = sort_units(cx, &before.service, &brought, &represented);
-            steps.push(Step::deciding(&before.service.clone(), move |cx| record_end(cx, &before, brought)));
-            steps
-        })]
-    })]
+fn replaces_others(plans: &Plans, service: &str) -> bool {
+    let both = plans.from.get(service).zip(plans.to.get(service));
+    both.is_some_and(|(old, new)| old.prerequisites.replaces != new.prerequisites.replaces)
 }
 
-fn record_end(cx: &mut Context<'_>, before: &Installation, brought: Brought) {
-    let footprint = &mut cx.ledger.footprint;
+pub(super) fn is_reverted(plans: &Plans, service: &str) -> bool {
+    plans.course() == Course::Return || plans.reverts(service)
+}
+
+fn sources_of(footprint: &Footprint, service: &str) -> Vec<MachinePath> {
+    let own = footprint.sources.iter().filter(|(_, source)| source.service == service);
+    own.map(|(path, _)| path.clone()).collect()
+}
+
+/// Records the machine as it is, before work that changes packages. [`end_installation`] has to follow that work.
+pub(super) async fn begin_installation(cx: &mut Context<'_>, service: &str) -> Result<(), Unmet> {
+    let before = cx.snapshot_packages(service).await?;
+    let boot_id = cx.memory.settings.boot_id.clone();
+    cx.ledger.footprint.installation = Some(Installation { boot_id, ..before });
+    Ok(())
+}
+
+/// Compares packages and units with those before the installation, also after an obstacle. Passes on its `result`.
+pub(super) async fn end_installation(
+    cx: &mut Context<'_>,
+    plan: &Services,
+    result: Result<(), Unmet>,
+) -> Result<(), Unmet> {
+    match result {
+        Err(Unmet::Halt(_)) => return result,
+        // While another program installs, what changes is not ours.
+        Err(Unmet::Obstacle(Obstacle::Busy)) => cx.ledger.footprint.installation = None,
+        _ => {}
+    }
+    let Some(before) = cx.ledger.footprint.installation.clone() else { return result };
+    let units = plan.get(&before.service).map(|service| service.units.clone()).unwrap_or_default();
+    let brought = cx.compare_packages(&before, units).await?;
+    let represented = cx.resolve_packages(plan.packages()).await?;
+    for (unit, fate) in sort_units(cx, plan, &before.service, &brought, &represented) {
+        apply(cx, &before.service, unit, fate).await?;
+    }
+    record_end(&mut cx.ledger.footprint, plan, &before, brought);
+    result
+}
+
+fn record_end(footprint: &mut Footprint, plan: &Services, before: &Installation, brought: Brought) {
     let (upgraded, added): (BTreeSet<String>, BTreeSet<String>) =
         brought.changed.into_iter().partition(|name| before.versions.contains_key(name));
-    for service in cx.run.to.managed().filter(|service| service.package_names().any(|name| upgraded.contains(name))) {
+    for service in plan.managed().filter(|service| service.package_names().any(|name| upgraded.contains(name))) {
         footprint.upgraded.insert(service.name.clone());
     }
     if let Some(replacement) = footprint.replacements.get_mut(&before.service) {
@@ -213,9 +204,20 @@ fn record_end(cx: &mut Context<'_>, before: &Installation, brought: Brought) {
     footprint.installation = None;
 }
 
-/// Decides about the units that an installation has enabled.
-fn sort_units(cx: &mut Context<'_>, service: &str, brought: &Brought, represented: &Represented) -> Vec<Step> {
-    let plan = Arc::clone(&cx.run.to);
+/// What happens at once to a unit that an installation has enabled.
+enum Fate {
+    Start,
+    Disable { package: String },
+}
+
+/// Decides about those units, and records the ones that start with a service.
+fn sort_units(
+    cx: &mut Context<'_>,
+    plan: &Services,
+    service: &str,
+    brought: &Brought,
+    represented: &Represented,
+) -> Vec<(String, Fate)> {
     let footprint = &mut cx.ledger.footprint;
     let new = new_units(footprint, brought);
 
@@ -228,7 +230,7 @@ fn sort_units(cx: &mut Context<'_>, service: &str, brought: &Brought, represente
     let roots = wanted.iter().copied().chain(own.iter().flat_map(|own| &own.units)).collect();
     let needed = needed_by(roots, &others, &brought.needs);
 
-    let mut steps = Vec::new();
+    let mut fates = Vec::new();
     let mut started = Vec::new();
     for (unit, package) in &new {
         // The timer of a dependency, such as logrotate's, belongs to the machine.
@@ -237,31 +239,31 @@ fn sort_units(cx: &mut Context<'_>, service: &str, brought: &Brought, represente
             started.push(unit.as_str());
         }
         if is_machines {
-            steps.push(Step::of(service, UnitWork::Change(Verb::Start, unit.clone())));
+            fates.push((unit.clone(), Fate::Start));
             continue;
         }
 
         // What the service's units need starts with them.
-        let own_package = own.and_then(|own| own.package_names().next()).filter(|_| needed.contains(unit));
+        let own_package = if needed.contains(unit) { own.and_then(|own| own.package_names().next()) } else { None };
         let metapackages = represented.0.iter().filter(|(_, packages)| packages.contains(package));
         for name in metapackages.map(|(name, _)| name.as_str()).chain([own_package.unwrap_or(package)]) {
             footprint.brought.entry(name.to_owned()).or_default().insert(unit.clone());
         }
         // A reboot must not start a unit before the files of its service are accepted.
-        steps.push(disable(service.to_owned(), unit.clone(), package.clone()));
+        fates.push((unit.clone(), Fate::Disable { package: package.clone() }));
     }
     if !started.is_empty() {
         cx.memory.remarks.push(format!("units from the packages of {service}, also started: {}", started.join(", ")));
     }
-    steps
+    fates
 }
 
-fn disable(service: String, unit: String, package: String) -> Step {
-    Step::of(&service, UnitWork::Change(Verb::Disable, unit.clone())).found(|cx, is_done: bool| {
-        if is_done {
-            cx.memory.unreported.entry(service).or_default().disabled.insert((unit, package));
-        }
-    })
+async fn apply(cx: &mut Context<'_>, service: &str, unit: String, fate: Fate) -> Result<(), Halt> {
+    let Fate::Disable { package } = fate else { return cx.change_unit(Verb::Start, &unit).await.map(drop) };
+    if cx.change_unit(Verb::Disable, &unit).await? {
+        cx.memory.unreported.entry(service.to_owned()).or_default().disabled.insert((unit, package));
+    }
+    Ok(())
 }
 
 /// Returns the units that an installation has enabled and that the machine did not have, each with its package.

@@ -1,179 +1,183 @@
-//! Reads the two plans of a list, compares them, and finds out what ties their services.
+//! Reads the two plans of a list, and compares them.
 //!
 //! Invariant: no plan has commands of `services.toml` that the servers have not cleared, except the one that an update or
 //! a trial run is about to have cleared.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use ec_wire::changes::NodeChanges;
+use ec_wire::GLOBAL;
 
-use super::{Context, Step};
+use crate::context::{Account, Context};
 use crate::difference::Difference;
-use crate::revisions::revision_in;
-use crate::ties::{self, ServiceTies, Survey};
 use crate::transition::{Course, Transition};
+use crate::work::commands::{Command, CommandKind};
+use crate::work::files::Compared;
 use crate::work::node::NodeWork;
-use crate::work::queries::Query;
-use crate::{Event, Footprint, Heads, NodeRevisions, Progress, Services, Work};
+use crate::{Halt, NodeRevisions, Service, Services, Setback};
 
-/// Makes the accepted plan that of the list, and has its services probed.
-pub(crate) fn read_accepted(cx: &mut Context<'_>) -> Vec<Step> {
-    vec![Step::of_node(accepted_plan(cx, cx.ledger.accepted())).then(|cx, plan: Arc<Services>| {
-        cx.run.from = Arc::clone(&plan);
-        cx.run.to = Arc::clone(&plan);
-        cx.run.difference.plan = Arc::clone(&plan);
-        cx.run.transition.to = cx.ledger.accepted();
-        cx.memory.plan = Arc::clone(&plan);
-        cx.ledger.unverified.retain(|name, _| plan.get(name).is_some());
-        vec![Step::of_node(NodeWork::Watch(plan))]
-    })]
+/// A transition, and the plans of its two sides. They are empty until its list has read them.
+pub(crate) struct Plans {
+    pub(crate) transition: Transition,
+    pub(crate) from: Arc<Services>,
+    pub(crate) to: Arc<Services>,
 }
 
-pub(super) fn read_from(cx: &mut Context<'_>) -> Vec<Step> {
-    let from = cx.run.transition.from.clone();
-    let query = if cx.run.course() == Course::Rollback { cleared_plan(cx, from) } else { accepted_plan(cx, from) };
-    let mut steps = vec![Step::of_node(query).found(|cx, plan| cx.run.from = plan)];
-    if cx.ledger.record.pending.as_ref().is_some_and(|pending| pending.failure.is_some()) {
-        steps.insert(0, Step::of_node(Work::Pass("agent.failed")));
+/// What the way from one plan to another changes.
+pub(super) struct Change<'a> {
+    pub(super) plans: &'a Plans,
+    pub(super) difference: Difference,
+    /// Empty until `files::compare`, like `affected`.
+    pub(super) compared: Compared,
+    /// In the order of their reloads.
+    pub(super) affected: Vec<Arc<Service>>,
+}
+
+impl Plans {
+    pub(crate) fn unread(transition: Transition) -> Self {
+        Self { transition, from: Arc::default(), to: Arc::default() }
     }
-    steps
+
+    pub(crate) fn course(&self) -> Course {
+        self.transition.course
+    }
+
+    /// Whether the list leaves a service at other revisions than the rest.
+    pub(super) fn holds(&self, service: &str) -> bool {
+        self.transition.to.held.contains_key(service)
+    }
+
+    /// Whether the target has a revert that changes a service.
+    pub(super) fn reverts(&self, service: &str) -> bool {
+        self.transition.reverted.services.contains_key(service)
+    }
 }
 
-pub(super) fn read_to(cx: &mut Context<'_>) -> Vec<Step> {
-    let revisions = cx.run.transition.to.clone();
-    let query = match cx.run.course() {
-        Course::Update | Course::Trial => {
-            Query::Services { revisions, is_managed: cx.memory.settings.is_managed, is_strict: true }
-        }
-        Course::Rollback if !cx.run.transition.is_partial => accepted_plan(cx, cx.ledger.accepted()),
-        Course::Resume | Course::Rollback | Course::Return => cleared_plan(cx, revisions),
-        Course::Repair | Course::Restore | Course::Stay => accepted_plan(cx, revisions),
-    };
-    vec![Step::of_node(query).found(|cx, plan| cx.run.to = plan)]
+/// Begins a list that leaves the accepted plan as it is, and has its services probed. `serial` is that of the target
+/// which commands are told about.
+pub(crate) async fn read_accepted(cx: &mut Context<'_>, serial: u64) -> Result<Plans, Halt> {
+    cx.account = Account::default();
+    let accepted = cx.ledger.accepted();
+    let plan = accepted_plan(cx, &accepted).await?;
+    cx.memory.plan = Arc::clone(&plan);
+    cx.ledger.unverified.retain(|name, _| plan.get(name).is_some());
+    cx.change_node(NodeWork::Watch(Arc::clone(&plan))).await?;
+    let transition = Transition { serial, to: accepted, ..Transition::default() };
+    Ok(Plans { transition, from: Arc::clone(&plan), to: plan })
 }
 
-/// Decides which of the services that leave are withdrawn.
-pub(super) fn compare(cx: &mut Context<'_>) -> Vec<Step> {
+pub(super) async fn read(cx: &mut Context<'_>, plans: &mut Plans) -> Result<(), Setback> {
+    plans.from = read_from(cx, &plans.transition).await?;
+    plans.to = read_to(cx, &plans.transition).await?;
+    Ok(())
+}
+
+pub(super) async fn read_from(cx: &mut Context<'_>, transition: &Transition) -> Result<Arc<Services>, Halt> {
+    if cx.ledger.record.pending.as_ref().is_some_and(|pending| pending.failure.is_some()) {
+        cx.pass("agent.failed").await?;
+    }
+    match transition.course {
+        Course::Rollback => cleared_plan(cx, &transition.from).await,
+        _ => accepted_plan(cx, &transition.from).await,
+    }
+}
+
+pub(super) async fn read_to(cx: &mut Context<'_>, transition: &Transition) -> Result<Arc<Services>, Setback> {
+    let revisions = &transition.to;
+    Ok(match transition.course {
+        Course::Update | Course::Trial => cx.read_desired_plan(revisions, cx.memory.settings.is_managed).await?,
+        Course::Rollback if !transition.is_partial => accepted_plan(cx, &cx.ledger.accepted()).await?,
+        Course::Resume | Course::Rollback | Course::Return => cleared_plan(cx, revisions).await?,
+        Course::Repair | Course::Restore | Course::Stay => accepted_plan(cx, revisions).await?,
+    })
+}
+
+async fn accepted_plan(cx: &mut Context<'_>, revisions: &NodeRevisions) -> Result<Arc<Services>, Halt> {
+    cx.read_plan(revisions, cx.ledger.footprint.is_active).await
+}
+
+/// Reads the plan of revisions that a transition has begun with.
+async fn cleared_plan(cx: &mut Context<'_>, revisions: &NodeRevisions) -> Result<Arc<Services>, Halt> {
+    let is_managed = cx.memory.settings.is_managed && cx.ledger.footprint.is_cleared(&revisions.revisions);
+    cx.read_plan(revisions, is_managed).await
+}
+
+/// Compares the declarations, and decides which of the services that leave are withdrawn.
+pub(super) fn compare<'p>(cx: &mut Context<'_>, plans: &'p Plans) -> Change<'p> {
     let footprint = &cx.ledger.footprint;
-    let transition = &cx.run.transition;
-    let is_withdrawn = |name: &str| match transition.course {
+    let is_withdrawn = |name: &str| match plans.course() {
         Course::Update | Course::Resume => footprint.withdraws || footprint.withdrawn.iter().any(|one| one == name),
-        Course::Return => transition.services.iter().any(|one| one == name),
+        Course::Return => plans.transition.services.iter().any(|one| one == name),
         Course::Rollback => true,
         Course::Repair | Course::Restore | Course::Trial | Course::Stay => false,
     };
-    cx.run.difference = Difference::between(&cx.run.from, &cx.run.to, is_withdrawn);
-    if cx.run.course() == Course::Update {
+    let mut difference = Difference::between(&plans.from, &plans.to, is_withdrawn);
+    if plans.course() == Course::Update {
         // The units of new packages have to start, also where no declaration has changed.
         let mut must_load = std::mem::take(&mut cx.memory.got_packages);
         must_load.extend(cx.memory.repaired.iter().cloned());
-        for service in cx.run.to.services().iter().filter(|service| cx.ledger.is_guessed(&service.name)) {
-            must_load.insert(service.name.clone());
-        }
-        for name in must_load {
-            if cx.run.to.runs(&name) && !cx.run.transition.to.held.contains_key(&name) {
-                cx.run.difference.redeclared.insert(name);
+        for service in plans.to.running().filter(|service| !plans.holds(&service.name)) {
+            if must_load.contains(&service.name) || cx.ledger.is_guessed(&service.name) {
+                difference.redeclared.insert(service.name.clone());
             }
         }
     }
-    Vec::new()
+    Change { plans, difference, compared: Compared::default(), affected: Vec::new() }
 }
 
-/// Lets the services of an update fail one by one, if the servers allow that. Without their answer, all are one group.
-pub(super) fn ask_for_ties(cx: &mut Context<'_>) -> Vec<Step> {
-    let transition = &cx.run.transition;
-    let is_one_group = cx.run.affected.len() < 2 || is_one_commit(transition) || !transition.forwarded().is_empty();
-    // A failure in the hold must then not bring the reverted files back, so the service has to fail alone.
-    let has_missed_stop = transition.in_rings && !transition.reverted.entries.is_empty();
-    if !transition.follows_servers || (is_one_group && !has_missed_stop) {
-        return Vec::new();
+impl<'a> Change<'a> {
+    /// Returns the change of a list that leaves the accepted plan as it is.
+    pub(super) fn none(accepted: &'a Plans) -> Self {
+        let difference = Difference { plan: Arc::clone(&accepted.to), ..Difference::default() };
+        Self { plans: accepted, difference, compared: Compared::default(), affected: Vec::new() }
     }
-    let from = cx.ledger.way_back.running(transition.from.clone());
-    let request = ties::request(&from, &transition.to.revisions);
-    vec![Step::of_node(Query::Changes(request)).found(|cx, changes: Option<NodeChanges>| {
-        let Some(changes) = changes.filter(|changes| changes.partial && changes.commits.is_some()) else { return };
-        let mut survey = survey_of(changes, &cx.run.from, &cx.run.to, &cx.ledger.footprint);
-        for (name, others) in &cx.run.compared.shares_paths {
-            survey.services.entry(name.clone()).or_default().partners.clone_from(others);
-        }
-        for service in &cx.run.affected {
-            let others =
-                cx.run.affected.iter().filter(|other| other.name != service.name && other.shares_unit(service));
-            survey
-                .services
-                .entry(service.name.clone())
-                .or_default()
-                .partners
-                .extend(others.map(|one| one.name.clone()));
-        }
-        cx.run.progress = Some(Progress {
-            serial: cx.run.transition.serial,
-            from,
-            to: cx.run.transition.to.clone(),
-            survey,
-            affected: cx.run.affected.iter().map(|service| service.name.clone()).collect(),
-            passed: BTreeMap::new(),
-            boot_id: cx.memory.settings.boot_id.clone(),
-        });
-    })]
-}
 
-/// Returns the steps that find out what ties the services of the accepted plan and of a target.
-pub(crate) fn survey(target: Heads) -> Vec<Step> {
-    survey_up_to(target.clone(), target)
-}
-
-/// Like [`survey`], for an edit that is not committed. The list's answer names the services that the edit changes.
-pub(crate) fn survey_of_edit(committed: Heads, edited: Heads) -> Vec<Step> {
-    let mut steps = survey_up_to(committed.clone(), edited.clone());
-    let compare = Step::of_node(Query::ChangedServices { before: committed, after: edited });
-    steps.push(compare.found(|cx, changed: BTreeSet<String>| cx.run.answer = Some(Event::Names(changed))));
-    steps
-}
-
-/// The servers are asked for the commits up to `committed`.
-fn survey_up_to(committed: Heads, target: Heads) -> Vec<Step> {
-    let ask = move |cx: &mut Context<'_>| {
-        let running = cx.ledger.way_back.running(cx.ledger.accepted());
-        let request = ties::request(&running, &committed);
-        let revisions = NodeRevisions::whole(target);
-        let plan = Query::Services { revisions, is_managed: cx.memory.settings.is_managed, is_strict: false };
-        vec![
-            Step::of_node(plan).found(|cx, plan| cx.run.to = plan),
-            Step::of_node(Query::Changes(request)).found(|cx, changes: Option<NodeChanges>| {
-                let footprint = &cx.ledger.footprint;
-                cx.run.survey = changes.map(|changes| survey_of(changes, &cx.memory.plan, &cx.run.to, footprint));
-            }),
-        ]
-    };
-    vec![Step::listing("", ask)]
-}
-
-fn survey_of(changes: NodeChanges, accepted: &Services, desired: &Services, footprint: &Footprint) -> Survey {
-    let mut services: BTreeMap<String, ServiceTies> = BTreeMap::new();
-    for service in accepted.services().iter().chain(desired.services()) {
-        let ties = services.entry(service.name.clone()).or_default();
-        ties.after.extend(service.after.iter().cloned());
-        ties.reads_working_copy |= !service.paths.is_empty();
-        ties.is_planned = footprint.is_active || !service.is_managed();
+    pub(super) fn transition(&self) -> &'a Transition {
+        &self.plans.transition
     }
-    Survey { changes, services }
-}
 
-/// Whether one commit is the cause of all changes, and so ties all affected services.
-fn is_one_commit(transition: &Transition) -> bool {
-    let Transition { from, to, is_limited, is_install_due, .. } = transition;
-    let distances = to.revisions.iter().map(|(repo, head)| head.revision.abs_diff(revision_in(&from.revisions, repo)));
-    *is_limited && !is_install_due && distances.sum::<u64>() == 1
-}
+    pub(super) fn course(&self) -> Course {
+        self.plans.course()
+    }
 
-fn accepted_plan(cx: &Context<'_>, revisions: NodeRevisions) -> Query {
-    Query::Services { revisions, is_managed: cx.ledger.footprint.is_active, is_strict: false }
-}
+    /// Returns the services that count while the list runs.
+    pub(super) fn plan(&self) -> &Arc<Services> {
+        &self.difference.plan
+    }
 
-/// Asks for the plan of revisions that a transition has begun with.
-fn cleared_plan(cx: &Context<'_>, revisions: NodeRevisions) -> Query {
-    let is_managed = cx.memory.settings.is_managed && cx.ledger.footprint.is_cleared(&revisions.revisions);
-    Query::Services { revisions, is_managed, is_strict: false }
+    pub(super) fn affected_names(&self) -> Vec<String> {
+        self.affected.iter().map(|service| service.name.clone()).collect()
+    }
+
+    pub(super) fn has_files(&self, service: &Service) -> bool {
+        !service.is_idle && !self.compared.emptied.contains(&service.name)
+    }
+
+    /// Returns the affected services, without those that have no file to check.
+    pub(super) fn with_files(&self) -> Vec<&Arc<Service>> {
+        self.affected.iter().filter(|service| self.has_files(service) || self.relies_on_guests(&service.name)).collect()
+    }
+
+    /// Whether guests change the files of a program that had none of its own. If it runs, it has to accept them.
+    pub(super) fn relies_on_guests(&self, service: &str) -> bool {
+        let Plans { from, to, .. } = self.plans;
+        self.compared.with_guests.contains(service) && !from.runs(service) && to.get(service).is_some()
+    }
+
+    pub(super) fn loads_nothing(&self, service: &Service) -> bool {
+        service.is_idle && !self.relies_on_guests(&service.name)
+    }
+
+    /// Returns the revision after which the list takes changes of a service back, or 0 for all that it changes.
+    pub(super) fn undoes(&self, service: &Service) -> Option<u64> {
+        if self.loads_nothing(service) || self.course().leads_back() {
+            return Some(0);
+        }
+        let after = self.transition().reverted.after.iter().find(|(repo, _)| *repo != GLOBAL);
+        self.plans.reverts(&service.name).then_some(after.map_or(0, |(_, revision)| *revision))
+    }
+
+    pub(super) fn command(&self, service: &Arc<Service>, kind: CommandKind) -> Command {
+        let target = self.transition().target_of(&service.name);
+        Command { service: Arc::clone(service), target, undoes: self.undoes(service), kind }
+    }
 }

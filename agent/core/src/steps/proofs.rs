@@ -7,33 +7,33 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::checks::with_files;
-use super::loading::{command, fail_step, loading, undoes};
-use super::{Context, Step};
-use crate::refusal::warning_step;
+use super::Change;
+use super::loading::{Cut, Loader};
+use crate::context::Context;
 use crate::work::commands::{CommandKind, Proof, Prover, Ran};
-use crate::{Cause, Discrepancy, InstallEntry, Service, Services};
+use crate::{Cause, Discrepancy, Halt, InstallEntry, Service, Services};
 
 /// Finds what is wrong already, while the former files are in place.
-pub(super) fn take_baselines(cx: &mut Context<'_>) -> Vec<Step> {
-    let mut steps = Vec::new();
-    for service in with_files(cx).into_iter().filter(|_| cx.memory.settings.reloads) {
-        // That proof notes by itself what the units have loaded, for all services at once.
-        if steps.is_empty() {
-            let proof = of_units(cx, &cx.plan(), Vec::new());
-            steps.push(command(cx, &service, CommandKind::Prove { proof, is_loaded: false }));
-        }
-        if let Some(proof) = of_recipe(&service) {
-            let step = command(cx, &service, CommandKind::Prove { proof, is_loaded: false });
-            steps.push(step.found(move |cx, ran| note_baseline(cx, &service, ran)));
+pub(super) async fn take_baselines(cx: &mut Context<'_>, change: &Change<'_>) -> Result<(), Halt> {
+    let services = change.with_files();
+    if services.is_empty() || !cx.memory.settings.reloads {
+        return Ok(());
+    }
+    // That proof notes by itself what the units have loaded, for all services at once.
+    let proof = of_units(cx, change.plan(), Vec::new());
+    cx.run(change.command(services[0], CommandKind::Prove { proof, is_loaded: false })).await?;
+    for service in services {
+        if let Some(proof) = of_recipe(service) {
+            let ran = cx.run(change.command(service, CommandKind::Prove { proof, is_loaded: false })).await?;
+            note_baseline(cx, change, service, ran);
         }
     }
-    steps
+    Ok(())
 }
 
-fn note_baseline(cx: &mut Context<'_>, service: &Service, ran: Ran) {
+fn note_baseline(cx: &mut Context<'_>, change: &Change<'_>, service: &Service, ran: Ran) {
     let is_known = ran.failure.is_none();
-    if is_known && undoes(cx, service).is_none() && new_refusals(&ran.discrepancies, &[]).is_empty() {
+    if is_known && change.undoes(service).is_none() && new_refusals(&ran.discrepancies, &[]).is_empty() {
         cx.ledger.footprint.excused.remove(&service.name);
     } else {
         cx.ledger.footprint.excused.insert(service.name.clone());
@@ -45,41 +45,29 @@ fn note_baseline(cx: &mut Context<'_>, service: &Service, ran: Ran) {
     }
 }
 
-/// Restarts the service's units that load a changed file at their start, unless `reload` has done so.
+/// Restarts the service's units that load a changed file at their start, unless `reload` has done so. Returns those units.
 ///
 /// The unit of another service gets a warning. Nothing would verify it, and this service's files may need no `control`.
-pub(super) fn prove_units(cx: &mut Context<'_>, service: &Arc<Service>) -> Vec<Step> {
-    let step = ask_all_units(cx, service);
-    let service = Arc::clone(service);
-    vec![step.then(move |cx, ran: Ran| {
-        if outdated_units(&ran).is_empty() || service.is_idle || !service.loads() {
-            warn(cx, &service, &ran);
-            return Vec::new();
+pub(super) async fn prove_units(cx: &mut Context<'_>, loader: &mut Loader<'_>) -> Result<Vec<String>, Cut> {
+    let Loader { change, service, .. } = *loader;
+    let of_all = of_units(cx, change.plan(), service.install.clone());
+    let mut ran = prove(cx, change, service, of_all.clone()).await?;
+    let mut restarted = Vec::new();
+    if !outdated_units(&ran).is_empty() && !service.is_idle && service.loads() {
+        let units = cx.ledger.footprint.known_units(service);
+        let of_own = Proof { includes_others: false, units, ..of_all.clone() };
+        restarted.extend(outdated_units(&prove(cx, change, service, of_own).await?));
+        if !restarted.is_empty() {
+            loader.load(cx, CommandKind::Restart(restarted.clone())).await?;
         }
-        let restart = restart_own_units(cx, &service);
-        vec![restart, ask_all_units(cx, &service).found(move |cx, ran| warn(cx, &service, &ran))]
-    })]
+        ran = prove(cx, change, service, of_all).await?;
+    }
+    warn(cx, service, &ran);
+    Ok(restarted)
 }
 
-fn ask_all_units(cx: &Context<'_>, service: &Arc<Service>) -> Step {
-    let proof = of_units(cx, &cx.plan(), service.install.clone());
-    command(cx, service, CommandKind::Prove { proof, is_loaded: true })
-}
-
-fn restart_own_units(cx: &Context<'_>, service: &Arc<Service>) -> Step {
-    let proof = Proof {
-        prover: Prover::Units,
-        entries: service.install.clone(),
-        includes_others: false,
-        units: cx.ledger.footprint.known_units(service),
-    };
-    let step = command(cx, service, CommandKind::Prove { proof, is_loaded: true });
-    let service = Arc::clone(service);
-    step.then(move |cx, ran: Ran| {
-        let units = Vec::from_iter(outdated_units(&ran));
-        cx.run.loading.restarted.clone_from(&units);
-        if units.is_empty() { Vec::new() } else { vec![loading(cx, &service, CommandKind::Restart(units))] }
-    })
+async fn prove(cx: &mut Context<'_>, change: &Change<'_>, service: &Arc<Service>, proof: Proof) -> Result<Ran, Halt> {
+    cx.run(change.command(service, CommandKind::Prove { proof, is_loaded: true })).await
 }
 
 fn outdated_units(ran: &Ran) -> BTreeSet<String> {
@@ -88,25 +76,25 @@ fn outdated_units(ran: &Ran) -> BTreeSet<String> {
 }
 
 /// Follows `verify`.
-pub(super) fn prove_recipe(cx: &mut Context<'_>, service: &Arc<Service>) -> Vec<Step> {
-    let Some(proof) = of_recipe(service).filter(|_| cx.run.course().can_fail()) else { return Vec::new() };
-    let step = command(cx, service, CommandKind::Prove { proof, is_loaded: true });
-    let service = Arc::clone(service);
-    vec![step.found(move |cx, ran: Ran| {
-        let baseline = match cx.memory.baselines.get(&service.name) {
-            Some(baseline) => baseline.as_slice(),
-            // The baseline has failed, or the agent was restarted. A baseline may have secrets, so it is not stored.
-            None if cx.ledger.footprint.excused.contains(&service.name) => &ran.discrepancies,
-            None => &[],
-        };
-        let refusals = new_refusals(&ran.discrepancies, baseline);
-        let is_going_back = undoes(cx, &service).is_some() || cx.run.compared.emptied.contains(&service.name);
-        if refusals.is_empty() || is_going_back {
-            warn(cx, &service, &ran);
-        } else {
-            fail_step(cx, &service.name, "verify", refusals.join("\n"));
-        }
-    })]
+pub(super) async fn prove_recipe(cx: &mut Context<'_>, change: &Change<'_>, service: &Arc<Service>) -> Result<(), Cut> {
+    if !change.course().can_fail() {
+        return Ok(());
+    }
+    let Some(proof) = of_recipe(service) else { return Ok(()) };
+    let ran = prove(cx, change, service, proof).await?;
+    let baseline = match cx.memory.baselines.get(&service.name) {
+        Some(baseline) => baseline.as_slice(),
+        // The baseline has failed, or the agent was restarted. A baseline may have secrets, so it is not stored.
+        None if cx.ledger.footprint.excused.contains(&service.name) => &ran.discrepancies,
+        None => &[],
+    };
+    let refusals = new_refusals(&ran.discrepancies, baseline);
+    let is_going_back = change.undoes(service).is_some() || change.compared.emptied.contains(&service.name);
+    if !refusals.is_empty() && !is_going_back {
+        return Err(Cut::Failed { step: "verify", output: refusals.join("\n") });
+    }
+    warn(cx, service, &ran);
+    Ok(())
 }
 
 /// Returns their messages.
@@ -123,14 +111,11 @@ fn new_refusals<'a>(found: &'a [Discrepancy], baseline: &[Discrepancy]) -> Vec<&
 fn warn(cx: &mut Context<'_>, service: &Service, ran: &Ran) {
     let mut warnings: Vec<String> = ran.discrepancies.iter().map(Discrepancy::to_string).collect();
     warnings.extend(ran.failure.iter().map(|why| format!("it is unknown whether its files are in force: {why}")));
-    if !warnings.is_empty() {
-        cx.run.reports.push(warning_step(&service.name, "prove", &warnings));
-    }
+    cx.account.warn(&service.name, "prove", &warnings);
 }
 
 /// Returns the proofs that are repeated between updates.
-pub(super) fn of_accepted(cx: &Context<'_>) -> Vec<Proof> {
-    let plan = &cx.run.to;
+pub(super) fn of_accepted(cx: &Context<'_>, plan: &Services) -> Vec<Proof> {
     let mut proofs = Vec::new();
     let mut entries = Vec::new();
     for service in plan.running().filter(|service| service.watch.is_some()) {

@@ -3,39 +3,37 @@
 //! A service gets another try when its own plan changes, or that of a service which may have caused its failure: one in
 //! its `after`, or one that changed with it and reloads the same unit.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use ec_wire::FailureCause;
 
-use super::{Context, Step};
+use super::{Change, Plans};
+use crate::context::Context;
 use crate::failed_plans::FailedPlan;
 use crate::refusal::blame;
-use crate::work::queries::Query;
-use crate::{Ledger, NodeRevisions, Refusal, Service};
+use crate::{Halt, Ledger, NodeRevisions, Refusal, Service, Setback};
 
 /// Comes before any prerequisite. Whether another service is affected is not known yet.
-pub(super) fn guard_new(cx: &mut Context<'_>) -> Vec<Step> {
-    let is_new = |service: &&Arc<Service>| {
-        !cx.run.from.runs(&service.name) && !cx.run.transition.to.held.contains_key(&service.name)
-    };
-    cx.run.to.running().filter(is_new).flat_map(|service| guard(cx, service)).collect()
+pub(super) async fn guard_new(cx: &mut Context<'_>, plans: &Plans) -> Result<(), Setback> {
+    for service in plans.to.running().filter(|service| !plans.from.runs(&service.name) && !plans.holds(&service.name)) {
+        guard(cx, plans, service, cx.memory.failed_plans.of(service).cloned()).await?;
+    }
+    Ok(())
 }
 
-pub(super) fn guard_affected(cx: &mut Context<'_>) -> Vec<Step> {
-    cx.run.affected.iter().flat_map(|service| guard(cx, service)).collect()
+pub(super) async fn guard_affected(cx: &mut Context<'_>, change: &Change<'_>) -> Result<(), Setback> {
+    for service in &change.affected {
+        guard(cx, change.plans, service, cx.memory.failed_plans.of(service).cloned()).await?;
+    }
+    Ok(())
 }
 
 /// A trial run cannot check a service that lacks prerequisites. So the last failure of that service stands.
-pub(super) fn guard_left_out(cx: &mut Context<'_>) -> Vec<Step> {
-    let checked = cx.plan();
-    let mut steps = Vec::new();
-    for service in cx.run.to.services().iter().filter(|service| checked.get(&service.name).is_none()) {
-        if let Some(failed) = reported_failure(cx.ledger, service) {
-            steps.push(guard_against(cx, service, failed));
-        }
+pub(super) async fn guard_left_out(cx: &mut Context<'_>, change: &Change<'_>) -> Result<(), Setback> {
+    for service in change.plans.to.services().iter().filter(|service| change.plan().get(&service.name).is_none()) {
+        guard(cx, change.plans, service, reported_failure(cx.ledger, service)).await?;
     }
-    steps
+    Ok(())
 }
 
 fn reported_failure(ledger: &Ledger, service: &Arc<Service>) -> Option<FailedPlan> {
@@ -51,34 +49,36 @@ fn reported_failure(ledger: &Ledger, service: &Arc<Service>) -> Option<FailedPla
     Some(FailedPlan::alone(Arc::clone(service), NodeRevisions::whole(report.repos.clone()), refusal))
 }
 
-fn guard(cx: &Context<'_>, service: &Service) -> Option<Step> {
-    let failed = cx.memory.failed_plans.of(service)?.clone();
-    Some(guard_against(cx, service, failed))
-}
-
-fn guard_against(cx: &Context<'_>, service: &Service, failed: FailedPlan) -> Step {
+/// Repeats the refusal of a failed plan, unless the service or a possible cause has changed since.
+async fn guard(
+    cx: &mut Context<'_>,
+    plans: &Plans,
+    service: &Service,
+    failed: Option<FailedPlan>,
+) -> Result<(), Setback> {
+    let Some(failed) = failed else { return Ok(()) };
     let mut causes = [service.after.as_slice(), &failed.partners].concat();
     // A service that is held cannot bring the correction.
-    causes.retain(|name| *name != service.name && !cx.run.transition.to.held.contains_key(name));
+    causes.retain(|name| *name != service.name && !plans.holds(name));
     causes.push(service.name.clone());
-    Step::listing("", |cx| refuse_unless_changed(cx, failed, causes))
+    for name in causes.iter().rev() {
+        if has_changed(cx, name, &failed.revisions, &plans.transition.to).await? {
+            return Ok(());
+        }
+    }
+    Err(failed.refusal.into())
 }
 
-/// Asks about one service after the other whether it has changed since the failure.
-fn refuse_unless_changed(cx: &mut Context<'_>, failed: FailedPlan, mut services: Vec<String>) -> Vec<Step> {
-    let Some(name) = services.pop() else {
-        cx.refuse(failed.refusal);
-        return Vec::new();
-    };
-    let before = failed.revisions.of(&name).clone();
-    let after = cx.run.transition.to.of(&name).clone();
+async fn has_changed(
+    cx: &mut Context<'_>,
+    service: &str,
+    from: &NodeRevisions,
+    to: &NodeRevisions,
+) -> Result<bool, Halt> {
+    let before = from.of(service);
+    let after = to.of(service);
     if before == after {
-        return refuse_unless_changed(cx, failed, services);
+        return Ok(false);
     }
-    if before.is_empty() || after.is_empty() {
-        return Vec::new();
-    }
-    vec![Step::of_node(Query::ChangedServices { before, after }).then(move |cx, changed: BTreeSet<String>| {
-        if changed.contains(&name) { Vec::new() } else { refuse_unless_changed(cx, failed, services) }
-    })]
+    Ok(before.is_empty() || after.is_empty() || cx.changed_services(before, after).await?.contains(service))
 }

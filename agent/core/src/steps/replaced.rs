@@ -5,12 +5,14 @@
 
 use std::collections::BTreeSet;
 
-use super::{Context, Step, loading, package_warnings, packages};
+use super::loading::Cut;
+use super::{Plans, packages, prerequisites};
+use crate::context::Context;
 use crate::footprint::Displaced;
 use crate::services::is_same_unit;
 use crate::work::prerequisites::{Order, PackageWork, Removals};
-use crate::work::units::{UnitState, UnitWork, Verb, is_trigger};
-use crate::{Footprint, Service, Services};
+use crate::work::units::{UnitState, Verb, is_trigger};
+use crate::{Footprint, Halt, Service, Services, Setback, Unmet};
 
 /// Their units run on until the service starts, because no maintainer script can stop them.
 pub(super) fn note_packages(footprint: &mut Footprint, service: &str, removals: Removals) {
@@ -49,115 +51,110 @@ pub(super) fn displaced(service: &str, unit: &UnitState) -> Displaced {
     Displaced { service, was_running: unit.is_running, was_enabled: unit.is_enabled, is_stopped: false }
 }
 
-/// Stops and disables what a service replaces. Fails if the start of its units would stop any other.
-pub(super) fn make_way(cx: &mut Context<'_>, service: &Service) -> Vec<Step> {
-    let name = service.name.clone();
-    let mut replaces = service.prerequisites.replaces.clone();
-    replaces.retain(|unit| !cx.ledger.footprint.needs_unit(unit, &cx.plan()));
-    if replaces.is_empty() {
-        return displace(cx, name, &[]);
-    }
-    let step = Step::of(&service.name, UnitWork::Show(replaces));
-    vec![step.then(|cx, replaced: Vec<UnitState>| add_triggers(cx, name, replaced))]
-}
+/// Stops and disables what a service replaces. Fails if one of its `starting` units would stop any other.
+pub(super) async fn make_way(
+    cx: &mut Context<'_>,
+    plan: &Services,
+    service: &Service,
+    starting: &[UnitState],
+) -> Result<(), Cut> {
+    let name = &service.name;
+    let mut replaced = show_unneeded(cx, plan, service.prerequisites.replaces.clone()).await?;
+    // A socket, a timer or a path would start a replaced unit again.
+    let triggers = replaced.iter().flat_map(|unit| unit.triggers.clone()).collect();
+    replaced.extend(show_unneeded(cx, plan, triggers).await?);
 
-/// A socket, a timer or a path would start a replaced unit again.
-fn add_triggers(cx: &mut Context<'_>, service: String, replaced: Vec<UnitState>) -> Vec<Step> {
-    let mut triggers: Vec<String> = replaced.iter().flat_map(|unit| unit.triggers.clone()).collect();
-    triggers.retain(|unit| !cx.ledger.footprint.needs_unit(unit, &cx.plan()));
-    if triggers.is_empty() {
-        return displace(cx, service, &replaced);
-    }
-    let step = Step::of(&service, UnitWork::Show(triggers));
-    vec![step.then(move |cx, triggers: Vec<UnitState>| displace(cx, service, &[replaced, triggers].concat()))]
-}
-
-fn displace(cx: &mut Context<'_>, service: String, replaced: &[UnitState]) -> Vec<Step> {
-    let mut allowed = still_in_the_way(cx, &service);
+    let mut allowed = still_in_the_way(&cx.ledger.footprint, name, plan);
     allowed.extend(replaced.iter().map(|unit| unit.id.clone()));
-    for unit in &cx.run.loading.starting {
+    for unit in starting {
         if let Some(rival) = unit.rivals.iter().find(|rival| !allowed.contains(rival)) {
-            let why = format!("starting {} would stop {rival}; if that is intended, name it in `replaces`", unit.name);
-            loading::fail_to_load(cx, &service, why);
-            return Vec::new();
+            let output =
+                format!("starting {} would stop {rival}; if that is intended, name it in `replaces`", unit.name);
+            return Err(Cut::Failed { step: "reload", output });
         }
     }
 
-    for unit in replaced {
-        note_unit(&mut cx.ledger.footprint, &service, &unit.id, unit);
+    for unit in &replaced {
+        note_unit(&mut cx.ledger.footprint, name, &unit.id, unit);
     }
-    let mut units = still_in_the_way(cx, &service);
+    let mut units = still_in_the_way(&cx.ledger.footprint, name, plan);
     units.sort_by_key(|name| !is_trigger(name));
-    if units.is_empty() {
-        return Vec::new();
+    for unit in show_unneeded(cx, plan, units).await? {
+        stop(cx, name, unit).await?;
     }
-    let step = Step::of(&service, UnitWork::Show(units));
-    vec![step.then(move |_, units: Vec<UnitState>| units.into_iter().flat_map(|unit| stop(&service, unit)).collect())]
+    Ok(())
 }
 
-fn stop(service: &str, unit: UnitState) -> Vec<Step> {
+/// Returns the states of those units that no service of the plan has.
+async fn show_unneeded(cx: &mut Context<'_>, plan: &Services, mut units: Vec<String>) -> Result<Vec<UnitState>, Halt> {
+    units.retain(|unit| !cx.ledger.footprint.needs_unit(unit, plan));
+    if units.is_empty() { Ok(Vec::new()) } else { cx.show_units(&units).await }
+}
+
+async fn stop(cx: &mut Context<'_>, service: &str, unit: UnitState) -> Result<(), Cut> {
     tracing::info!(service, unit = unit.name, "stopping a unit that the service replaces");
-    let mut steps = Vec::new();
     // A trigger may have started it meanwhile.
-    if unit.is_running || !unit.triggers.is_empty() {
-        let name = service.to_owned();
-        let why = format!("{}, which it replaces, does not stop", unit.name);
-        steps.push(Step::of(service, UnitWork::Change(Verb::Stop, unit.name.clone())).found(
-            move |cx, is_done: bool| {
-                if !is_done {
-                    loading::fail_to_load(cx, &name, why);
-                }
-            },
-        ));
+    let may_run = unit.is_running || !unit.triggers.is_empty();
+    if may_run && !cx.change_unit(Verb::Stop, &unit.name).await? {
+        return Err(Cut::Failed { step: "reload", output: format!("{}, which it replaces, does not stop", unit.name) });
     }
-    if unit.is_enabled {
-        let name = service.to_owned();
+    if unit.is_enabled && cx.change_unit(Verb::Disable, &unit.name).await? {
         let warning = format!("{} is disabled, because this service replaces it", unit.name);
-        let disable = Step::of(service, UnitWork::Change(Verb::Disable, unit.name.clone()));
-        steps.push(disable.found(move |cx, is_done: bool| {
-            if is_done {
-                package_warnings::warn(cx, &name, &warning);
-            }
-        }));
+        cx.account.warn_and_log(service, "packages", warning);
     }
-    steps.push(Step::recording(service, |footprint| {
-        footprint.displaced.entry(unit.name).and_modify(|displaced| displaced.is_stopped = true);
-    }));
-    steps
+    cx.ledger.footprint.displaced.entry(unit.name).and_modify(|displaced| displaced.is_stopped = true);
+    Ok(())
 }
 
 /// Returns the units that still have to give way to a service.
-fn still_in_the_way(cx: &Context<'_>, service: &str) -> Vec<String> {
-    let footprint = &cx.ledger.footprint;
+fn still_in_the_way(footprint: &Footprint, service: &str, plan: &Services) -> Vec<String> {
     let waiting = footprint.displaced.iter().filter(|(_, unit)| unit.service == service && !unit.is_stopped);
-    waiting.map(|(name, _)| name.clone()).filter(|name| !footprint.needs_unit(name, &cx.plan())).collect()
+    waiting.map(|(name, _)| name.clone()).filter(|name| !footprint.needs_unit(name, plan)).collect()
 }
 
 /// Brings back the packages and units that no service replaces any more. One failure keeps nothing else away.
-pub(super) fn restore(cx: &mut Context<'_>) -> Vec<Step> {
-    let plan = cx.plan();
+pub(super) async fn restore(cx: &mut Context<'_>, accepted: &Plans) -> Result<(), Setback> {
+    let plan = &accepted.to;
     let footprint = &mut cx.ledger.footprint;
     let mut services: BTreeSet<String> = footprint.replacements.keys().cloned().collect();
     services.extend(footprint.displaced.values().map(|unit| unit.service.clone()));
-    let mut steps = Vec::new();
+    let mut owing = Vec::new();
     for service in services {
         let has_stopped = footprint.displaced.values().any(|unit| unit.service == service && unit.is_stopped);
         // The next try would replace them again.
         let is_retried = cx.memory.retry_pause.is_some() && !has_stopped;
         let needs_packages = footprint.replacements.contains_key(&service);
-        if is_owed(footprint, &service, &plan) && needs_packages && cx.ledger.way_back.may_restart(&service) {
+        if is_owed(footprint, &service, plan) && needs_packages && cx.ledger.way_back.may_restart(&service) {
             // They would remove the service's own package, and a node that is cut off cannot install that again.
-            cx.run.problems.push(format!("the removal of {service} is not confirmed"));
-        } else if is_owed(footprint, &service, &plan) && !is_retried {
-            // Otherwise the units that come back would count as brought by that installation.
-            steps.push(Step::listing("", packages::complete));
-            steps.extend(restore_packages(footprint, &service, &plan));
-            steps.extend(restore_their_units(footprint, service, &plan));
-        } else if let Some(heir) = heir_of(footprint, &service, &plan).filter(|_| !footprint.is_kept(&service, &plan)) {
+            cx.account.problems.push(format!("the removal of {service} is not confirmed"));
+        } else if is_owed(footprint, &service, plan) && !is_retried {
+            owing.push(service);
+        } else if !footprint.is_kept(&service, plan)
+            && let Some(heir) = heir_of(footprint, &service, plan)
+        {
             bequeath(footprint, &service, &heir);
         }
     }
-    steps
+
+    for service in owing {
+        let order = order_of(&cx.ledger.footprint, &service, plan);
+        let replaced = cx.ledger.footprint.replacements.get(&service).map_or(0, |one| one.removed.len());
+        // Otherwise the units that come back would count as brought by that installation.
+        packages::complete(cx, accepted).await?;
+        if let Some(order) = order.clone() {
+            let result = restore_packages(cx, plan, &service, order).await;
+            prerequisites::judge(cx, accepted, &service, result)?;
+        }
+        // If some packages stay away, so do their units.
+        if let Some(order) = order.filter(|order| order.packages.len() < replaced) {
+            let result = restore_units_of(cx, &service, &order.packages).await;
+            prerequisites::judge(cx, accepted, &service, result)?;
+        } else {
+            let is_back = !cx.ledger.footprint.replacements.contains_key(&service);
+            restore_units(cx, &service, |_| true, is_back).await?;
+        }
+    }
+    Ok(())
 }
 
 /// Whether what has given way to a service has to come back.
@@ -166,23 +163,27 @@ pub(super) fn is_owed(footprint: &Footprint, service: &str, plan: &Services) -> 
     !footprint.is_kept(service, plan) && !is_local && heir_of(footprint, service, plan).is_none()
 }
 
-fn restore_packages(footprint: &Footprint, service: &str, plan: &Services) -> Vec<Step> {
-    let Some(replacement) = footprint.replacements.get(service) else { return Vec::new() };
+/// Returns the order that brings back what has given way to a service, if any package has.
+fn order_of(footprint: &Footprint, service: &str, plan: &Services) -> Option<Order> {
+    let replacement = footprint.replacements.get(service)?;
     let fixed = plan.packages();
     let packages = owed_packages(footprint, service, plan);
-    let still_removed = plan.removed_packages();
-    let order = Order { packages, removable: &replacement.added - &fixed, fixed, ..Order::default() };
-    let name = service.to_owned();
-    let step = packages::within_installation(service, PackageWork::Reinstall(order), move |cx, _| {
-        let replacements = &mut cx.ledger.footprint.replacements;
-        let Some(mut rest) = replacements.remove(&name) else { return Vec::new() };
-        rest.removed.retain(|package| still_removed.contains(package));
+    Some(Order { packages, removable: &replacement.added - &fixed, fixed, ..Order::default() })
+}
+
+async fn restore_packages(cx: &mut Context<'_>, plan: &Services, service: &str, order: Order) -> Result<(), Unmet> {
+    packages::begin_installation(cx, service).await?;
+    let result = cx.change_packages(PackageWork::Reinstall(order)).await;
+    let replacements = &mut cx.ledger.footprint.replacements;
+    if result.is_ok()
+        && let Some(mut rest) = replacements.remove(service)
+    {
+        rest.removed = &rest.removed & &plan.removed_packages();
         if !rest.removed.is_empty() {
-            replacements.insert(name, rest);
+            replacements.insert(service.to_owned(), rest);
         }
-        Vec::new()
-    });
-    packages::installation(service, step)
+    }
+    packages::end_installation(cx, plan, result).await
 }
 
 /// Returns the packages that have given way to a service, without those that the plan removes.
@@ -191,56 +192,44 @@ fn owed_packages(footprint: &Footprint, service: &str, plan: &Services) -> Vec<S
     replacement.removed.difference(&plan.removed_packages()).cloned().collect()
 }
 
-/// Follows [`restore_packages`]. If some packages stay away, so do their units.
-fn restore_their_units(footprint: &Footprint, service: String, plan: &Services) -> Vec<Step> {
-    let owed = owed_packages(footprint, &service, plan);
-    if footprint.replacements.get(&service).is_none_or(|replacement| replacement.removed.len() == owed.len()) {
-        return vec![Step::listing("", move |cx| {
-            let footprint = &cx.ledger.footprint;
-            restore_units(footprint, &service, |_| true, !footprint.replacements.contains_key(&service))
-        })];
+async fn restore_units_of(cx: &mut Context<'_>, service: &str, packages: &[String]) -> Result<(), Unmet> {
+    for package in packages {
+        let units = cx.units_of_package(package).await?;
+        let is_back = cx.ledger.footprint.replacements.get(service).is_none_or(|rest| !rest.removed.contains(package));
+        restore_units(cx, service, |name| units.iter().any(|unit| unit.name == name), is_back).await?;
     }
-    let mut steps = Vec::new();
-    for package in owed {
-        let service = service.clone();
-        let step = Step::of(&service, PackageWork::UnitsOf(package.clone()));
-        steps.push(step.then(move |cx, units: Vec<UnitState>| {
-            let footprint = &cx.ledger.footprint;
-            let is_back = footprint.replacements.get(&service).is_none_or(|rest| !rest.removed.contains(&package));
-            restore_units(footprint, &service, |name| units.iter().any(|unit| unit.name == name), is_back)
-        }));
-    }
-    steps
+    Ok(())
 }
 
 /// The records stay unless the units' package `is_back`.
-fn restore_units(footprint: &Footprint, service: &str, selects: impl Fn(&str) -> bool, is_back: bool) -> Vec<Step> {
-    let mut units = Vec::from_iter(&footprint.displaced);
+async fn restore_units(
+    cx: &mut Context<'_>,
+    service: &str,
+    selects: impl Fn(&str) -> bool,
+    is_back: bool,
+) -> Result<(), Halt> {
+    let mut units = Vec::from_iter(cx.ledger.footprint.displaced.clone());
     units.retain(|(name, unit)| unit.service == service && selects(name));
     units.sort_by_key(|(name, _)| !is_trigger(name));
-    let mut steps = Vec::new();
     for (name, unit) in units {
-        steps.extend(restore_unit(name, unit));
+        restore_unit(cx, &name, &unit).await?;
         if is_back {
-            let name = name.clone();
-            steps.push(Step::recording(service, move |footprint| drop(footprint.displaced.remove(&name))));
+            cx.ledger.footprint.displaced.remove(&name);
         }
     }
-    steps
+    Ok(())
 }
 
 /// Enables and starts a unit, as far as it was enabled and running.
-pub(super) fn restore_unit(name: &str, unit: &Displaced) -> Vec<Step> {
-    let service = &unit.service;
-    tracing::info!(service, unit = name, "restoring a unit that had given way to the service");
-    let mut steps = Vec::new();
+pub(super) async fn restore_unit(cx: &mut Context<'_>, name: &str, unit: &Displaced) -> Result<(), Halt> {
+    tracing::info!(service = unit.service, unit = name, "restoring a unit that had given way to the service");
     if unit.was_enabled {
-        steps.push(Step::of(service, UnitWork::Change(Verb::Enable, name.to_owned())));
+        cx.change_unit(Verb::Enable, name).await?;
     }
     if unit.was_running {
-        steps.push(Step::of(service, UnitWork::Change(Verb::Start, name.to_owned())));
+        cx.change_unit(Verb::Start, name).await?;
     }
-    steps
+    Ok(())
 }
 
 /// Returns a service that replaces or removes what one has replaced: that one itself, or another after a rename.

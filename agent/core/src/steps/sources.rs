@@ -3,85 +3,70 @@
 //!
 //! Invariant: between updates, the machine has the sources of its accepted services, and of those that it has kept.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Context, Step};
+use super::{Plans, prerequisites};
+use crate::context::Context;
 use crate::footprint::Source;
 use crate::work::prerequisites::{SourceFile, SourceWork};
-use crate::{MachinePath, Service};
+use crate::{MachinePath, Setback, Unmet};
 
-/// The files, each with its service.
-type Wanted = BTreeMap<MachinePath, (String, SourceFile)>;
-
-pub(super) fn place(cx: &mut Context<'_>) -> Vec<Step> {
+/// Gives the machine the sources of the desired plan. Returns the services whose sources have changed.
+pub(super) async fn place(cx: &mut Context<'_>, plans: &Plans) -> Result<BTreeSet<String>, Setback> {
+    let mut renewed = BTreeSet::new();
     if !cx.memory.settings.is_managed {
-        return Vec::new();
+        return Ok(renewed);
     }
-    let services = cx.run.to.managed().filter(|service| service.sources.is_some()).cloned().collect();
-    render(cx, services, Wanted::new())
-}
-
-/// Renders the sources of one service after the other. After a failure, no source changes.
-fn render(cx: &mut Context<'_>, mut services: Vec<Arc<Service>>, mut wanted: Wanted) -> Vec<Step> {
-    let Some(service) = services.pop() else { return change(cx, wanted) };
-    let name = service.name.clone();
-    let work = SourceWork::Render(service, cx.run.transition.to.of(&name).clone());
-    vec![Step::of(&name.clone(), work).then(move |cx, files: Vec<SourceFile>| {
-        for file in files {
-            wanted.entry(file.path.clone()).or_insert((name.clone(), file));
-        }
-        render(cx, services, wanted)
-    })]
-}
-
-fn change(cx: &mut Context<'_>, wanted: Wanted) -> Vec<Step> {
-    let footprint = &cx.ledger.footprint;
-    let mut steps = Vec::new();
-    for (path, source) in footprint.sources.iter().filter(|(path, _)| !wanted.contains_key(*path)) {
-        if !footprint.is_kept(&source.service, &cx.run.to) {
-            steps.extend(remove(path, source));
+    // Of two services with one file, the later one has it.
+    let mut wanted = BTreeMap::new();
+    for service in plans.to.managed().filter(|service| service.sources.is_some()) {
+        match cx.render_sources(service, plans.transition.to.of(&service.name)).await {
+            Ok(files) => wanted.extend(files.into_iter().map(|file| (file.path.clone(), (&service.name, file)))),
+            // After a failure, no source changes.
+            Err(unmet) => return prerequisites::judge(cx, plans, &service.name, Err(unmet)).map(|()| renewed),
         }
     }
-    for (path, (service, file)) in wanted {
-        let known = footprint.sources.get(&path);
-        let source = Source { service: service.clone(), sha256: file.sha256.clone() };
-        // An edit by hand stays until the source changes.
-        if !file.exists || known.is_none_or(|known| known.sha256 != file.sha256) {
-            steps.extend(write(&service, file, known));
+
+    for (path, source) in cx.ledger.footprint.sources.clone() {
+        if !wanted.contains_key(&path) && !cx.ledger.footprint.is_kept(&source.service, &plans.to) {
+            let result = remove(cx, path, source.sha256).await;
+            prerequisites::judge(cx, plans, &source.service, result)?;
         }
-        steps.push(Step::recording(&service, |footprint| drop(footprint.sources.insert(path, source))));
     }
-    steps
+    for (service, file) in wanted.into_values() {
+        let result = write(cx, service, file, &mut renewed).await;
+        prerequisites::judge(cx, plans, service, result)?;
+    }
+    Ok(renewed)
 }
 
-fn write(service: &str, file: SourceFile, known: Option<&Source>) -> Vec<Step> {
-    let SourceFile { path, data, .. } = file;
-    let save = match known {
-        Some(known) => SourceWork::SaveEdit(path.clone(), known.sha256.clone()),
-        None => SourceWork::SaveFormer(path.clone()),
-    };
-    let name = service.to_owned();
-    let begun = Source { service: service.to_owned(), sha256: String::new() };
-    let write = SourceWork::Write(path.clone(), data);
-    vec![
-        Step::of(service, save),
+/// An edit by hand stays until the source changes.
+async fn write(
+    cx: &mut Context<'_>,
+    service: &str,
+    file: SourceFile,
+    renewed: &mut BTreeSet<String>,
+) -> Result<(), Unmet> {
+    let SourceFile { path, data, sha256, exists } = file;
+    let written = cx.ledger.footprint.sources.get(&path).map(|known| known.sha256.clone());
+    if !exists || written.as_ref() != Some(&sha256) {
+        match written {
+            Some(written) => cx.change_sources(SourceWork::SaveEdit(path.clone(), written)).await?,
+            None => cx.change_sources(SourceWork::SaveFormer(path.clone())).await?,
+        }
         // A crash must not make our own file count as a former one.
-        Step::recording(service, |footprint| {
-            footprint.sources.entry(path).or_insert(begun);
-        }),
-        Step::of(service, write).after(|cx| {
-            cx.run.renewed.insert(name);
-        }),
-    ]
+        let begun = Source { service: service.to_owned(), sha256: String::new() };
+        cx.ledger.footprint.sources.entry(path.clone()).or_insert(begun);
+        cx.change_sources(SourceWork::Write(path.clone(), data)).await?;
+        renewed.insert(service.to_owned());
+    }
+    cx.ledger.footprint.sources.insert(path, Source { service: service.to_owned(), sha256 });
+    Ok(())
 }
 
-fn remove(path: &MachinePath, Source { service, sha256 }: &Source) -> Vec<Step> {
-    let forgotten = path.clone();
-    vec![
-        Step::of(service, SourceWork::SaveEdit(path.clone(), sha256.clone())),
-        Step::of(service, SourceWork::PutBack(path.clone())),
-        Step::recording(service, move |footprint| drop(footprint.sources.remove(&forgotten))),
-        Step::of(service, SourceWork::ForgetFormer(path.clone())),
-    ]
+async fn remove(cx: &mut Context<'_>, path: MachinePath, sha256: String) -> Result<(), Unmet> {
+    cx.change_sources(SourceWork::SaveEdit(path.clone(), sha256)).await?;
+    cx.change_sources(SourceWork::PutBack(path.clone())).await?;
+    cx.ledger.footprint.sources.remove(&path);
+    cx.change_sources(SourceWork::ForgetFormer(path)).await
 }

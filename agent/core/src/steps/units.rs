@@ -6,57 +6,70 @@
 
 use std::collections::BTreeMap;
 
-use super::{Context, Step, addresses, takeover};
+use super::{Change, Takeovers, addresses, takeover};
+use crate::context::Context;
 use crate::footprint::ClaimedUnit;
-use crate::refusal::warning_step;
+use crate::halt::despite_obstacle;
 use crate::services::is_same_unit;
-use crate::transition::Course;
-use crate::work::files::FileWork;
-use crate::work::units::{AffectedUnits, FirewallWork, UnitState, UnitWork, Verb, is_trigger};
-use crate::{Event, Service};
+use crate::transition::{Course, Transition};
+use crate::work::units::{AffectedUnits, FirewallWork, UnitState, Verb, is_trigger};
+use crate::{Halt, Service, Services};
 
 type Leaving = BTreeMap<String, ClaimedUnit>;
 
-/// Records a service's units before their first start, and finds those that have to be started or restarted.
-pub(super) fn claim(cx: &mut Context<'_>, service: &Service) -> Vec<Step> {
-    let footprint = &cx.ledger.footprint;
-    let is_upgraded = footprint.upgraded.contains(&service.name);
-    let is_new = |unit: &String| footprint.units.get(unit).is_none_or(|claimed| !claimed.is_settled);
-    let units: Vec<String> =
-        footprint.units_of(service).into_iter().filter(|unit| is_upgraded || is_new(unit)).collect();
-    if units.is_empty() {
-        return Vec::new();
-    }
-    let name = service.name.clone();
-    vec![Step::of(&service.name, UnitWork::Show(units)).then(move |cx, units: Vec<UnitState>| {
-        takeover::warn(cx, &name, &units);
-        // Stopping a firewall would remove the rules of all programs.
-        let outdated = units.iter().filter(|unit| is_upgraded && unit.is_running && !is_firewall(cx, &unit.name));
-        cx.run.loading.upgraded = outdated.map(|unit| unit.name.clone()).collect();
-        units.into_iter().flat_map(|unit| claim_unit(cx, &name, unit)).collect()
-    })]
+/// The units of a service that need more than a reload.
+#[derive(Default)]
+pub(super) struct Starts {
+    /// They get their first start.
+    pub(super) first: Vec<UnitState>,
+    /// They run a former version of their packages.
+    pub(super) upgraded: Vec<String>,
 }
 
-fn claim_unit(cx: &mut Context<'_>, service: &str, unit: UnitState) -> Vec<Step> {
-    let name = unit.name.clone();
-    let known = cx.ledger.footprint.units.get(&name);
-    let was_running = unit.is_running || unit.is_masked;
-    if !was_running && known.is_none_or(|claimed| !claimed.is_settled) {
-        cx.run.loading.starting.push(unit);
+/// Records a service's units before their first start, and finds those that have to be started or restarted.
+pub(super) async fn claim(
+    cx: &mut Context<'_>,
+    change: &Change<'_>,
+    service: &Service,
+    takeovers: &Takeovers,
+) -> Result<Starts, Halt> {
+    let mut starts = Starts::default();
+    let is_upgraded = cx.ledger.footprint.upgraded.contains(&service.name);
+    let mut names = cx.ledger.footprint.units_of(service);
+    names.retain(|unit| is_upgraded || is_new(cx, unit));
+    if names.is_empty() {
+        return Ok(starts);
     }
-    if known.is_some() {
-        return Vec::new();
+    let units = cx.show_units(&names).await?;
+    takeover::warn(cx, change, &service.name, &units, takeovers);
+
+    for unit in units {
+        // Stopping a firewall would remove the rules of all programs.
+        if is_upgraded && unit.is_running && !is_firewall(cx, &unit.name) {
+            starts.upgraded.push(unit.name.clone());
+        }
+        let was_running = unit.is_running || unit.is_masked;
+        if !cx.ledger.footprint.units.contains_key(&unit.name) {
+            keep_rules(cx, &unit.name, FirewallWork::Save).await?;
+            let claimed = ClaimedUnit { service: service.name.clone(), was_running, ..ClaimedUnit::default() };
+            cx.ledger.footprint.units.insert(unit.name.clone(), claimed);
+        }
+        if !was_running && is_new(cx, &unit.name) {
+            starts.first.push(unit);
+        }
     }
-    let claimed = ClaimedUnit { service: service.to_owned(), was_running, ..ClaimedUnit::default() };
-    let mut steps = for_firewall(cx, service, &name, FirewallWork::Save);
-    steps.push(Step::recording(service, |footprint| drop(footprint.units.insert(name, claimed))));
-    steps
+    Ok(starts)
+}
+
+/// Whether no first installation with this unit was accepted.
+fn is_new(cx: &Context<'_>, unit: &str) -> bool {
+    cx.ledger.footprint.units.get(unit).is_none_or(|claimed| !claimed.is_settled)
 }
 
 /// A generator can make a unit of any file, so no path says whether systemd has to read it.
-pub(super) fn read_files(cx: &Context<'_>) -> Step {
+pub(super) async fn read_files(cx: &mut Context<'_>, change: &Change<'_>) -> Result<(), Halt> {
     let mut affected = AffectedUnits::default();
-    for service in &cx.run.affected {
+    for service in &change.affected {
         let units = cx.ledger.footprint.known_units(service);
         affected.may_restart |= !units.is_empty() && !service.only_signals();
         affected.all.extend(units);
@@ -64,140 +77,125 @@ pub(super) fn read_files(cx: &Context<'_>) -> Step {
             affected.managed.extend(cx.ledger.footprint.units_of(service));
         }
     }
-    Step::of_node(UnitWork::ReadFiles(affected))
+    cx.read_unit_files(affected).await
 }
 
 /// Stops and disables what the list takes away from the node, while the files of these units are still in place.
-pub(super) fn stop_leaving(cx: &mut Context<'_>) -> Vec<Step> {
+pub(super) async fn stop_leaving(cx: &mut Context<'_>, change: &Change<'_>) -> Result<(), Halt> {
     if !cx.memory.settings.is_managed {
-        return Vec::new();
+        return Ok(());
     }
-    let plan = cx.plan();
-    let stopping = &cx.run.difference.stopping;
+    let plan = change.plan();
+    let stopping = &change.difference.stopping;
     let footprint = &mut cx.ledger.footprint;
     footprint.settled.retain(|service| !stopping.contains(service));
     let mut leaving = footprint.units.clone();
     leaving.retain(|name, unit| {
         let is_taken_back = stopping.contains(&unit.service) || (!unit.is_settled && plan.get(&unit.service).is_some());
-        is_taken_back && !footprint.needs_unit(name, &plan)
+        is_taken_back && !footprint.needs_unit(name, plan)
     });
 
     // A retired service ends even if it ran before the agent came.
     let mut retired = BTreeMap::new();
-    for service in plan.services().iter().filter(|service| is_retired(cx, &service.name)) {
+    for service in plan.services().iter().filter(|service| is_retired(cx, change, &service.name)) {
         retired.extend(cx.ledger.footprint.units_of(service).into_iter().map(|unit| (unit, service.name.clone())));
     }
-    if retired.is_empty() {
-        return take_back(cx, leaving);
-    }
-    vec![Step::of_node(UnitWork::Show(retired.keys().cloned().collect())).then(move |cx, units: Vec<UnitState>| {
-        let is_free = |name: &String| !cx.ledger.footprint.needs_unit(name, &plan);
+    if !retired.is_empty() {
+        let units = cx.show_units(&Vec::from_iter(retired.keys().cloned())).await?;
+        let is_free = |name: &String| !cx.ledger.footprint.needs_unit(name, plan);
         for unit in units.into_iter().filter(|unit| is_free(&unit.name)) {
             let service = retired[&unit.name].clone();
             let ending = ClaimedUnit { service, was_running: false, enables: true, is_settled: true };
             leaving.extend(unit.triggers.into_iter().filter(is_free).map(|trigger| (trigger, ending.clone())));
             leaving.insert(unit.name, ending);
         }
-        take_back(cx, leaving)
-    })]
+    }
+    take_back(cx, change, leaving).await
 }
 
 /// Records the retired services that have a program, and no unit for the agent to stop.
-pub(super) fn find_unstopped(cx: &mut Context<'_>) -> Vec<Step> {
-    let mut steps = Vec::new();
-    for service in cx.run.from.services() {
-        if !is_retired(cx, &service.name) || !cx.ledger.footprint.units_of(service).is_empty() {
+pub(super) async fn find_unstopped(cx: &mut Context<'_>, change: &Change<'_>) -> Result<(), Halt> {
+    for service in change.plans.from.services() {
+        if !is_retired(cx, change, &service.name) || !cx.ledger.footprint.units_of(service).is_empty() {
             continue;
         }
-        let name = service.name.clone();
-        if service.reloading_recipe.is_some() {
+        let may_run = if service.reloading_recipe.is_some() {
             // A recipe stops what it has set up. A unit that the machine had before runs on with its former file.
-            let step = Step::of(&service.name, FileWork::HasFormerUnits(service.install.clone()));
-            steps.push(step.found(move |cx, has_former: bool| {
-                if has_former {
-                    note_unstopped(cx, name);
-                }
-            }));
-        } else if !service.reload.is_empty() || !service.verify.is_empty() || service.health().is_some() {
-            steps.push(Step::deciding(&service.name, move |cx| note_unstopped(cx, name)));
+            cx.has_former_units(&service.install).await?
+        } else {
+            !service.reload.is_empty() || !service.verify.is_empty() || service.health().is_some()
+        };
+        if may_run {
+            let warning = "it is retired and may still run, because it has no `units`".to_owned();
+            cx.account.warn(&service.name, "retire", &[warning]);
+            cx.ledger.footprint.unstopped.insert(service.name.clone());
         }
     }
-    steps
-}
-
-fn note_unstopped(cx: &mut Context<'_>, service: String) {
-    let warning = "it is retired and may still run, because it has no `units`".to_owned();
-    cx.run.reports.push(warning_step(&service, "retire", &[warning]));
-    cx.ledger.footprint.unstopped.insert(service);
+    Ok(())
 }
 
 /// False for a service that was idle: the units that it names are still the machine's own.
-pub(super) fn is_retired(cx: &Context<'_>, service: &str) -> bool {
-    let is_forward = matches!(cx.run.course(), Course::Update | Course::Resume);
-    is_forward
-        && cx.run.from.runs(service)
-        && cx.run.difference.stopping.contains(service)
+pub(super) fn is_retired(cx: &Context<'_>, change: &Change<'_>, service: &str) -> bool {
+    change.course().is_update()
+        && change.plans.from.runs(service)
+        && change.difference.stopping.contains(service)
         && cx.ledger.footprint.retired.iter().any(|one| one == service)
 }
 
-fn take_back(cx: &mut Context<'_>, leaving: Leaving) -> Vec<Step> {
+async fn take_back(cx: &mut Context<'_>, change: &Change<'_>, leaving: Leaving) -> Result<(), Halt> {
+    let given_back = leaving.iter().filter(|(_, unit)| unit.was_running);
+    cx.ledger.footprint.given_back.extend(given_back.map(|(name, _)| name.clone()));
     let serving = leaving.values().filter(|unit| unit.is_settled && !unit.was_running);
-    let mut steps = addresses::hand_over(cx, serving.map(|unit| unit.service.clone()).collect());
+    addresses::hand_over(cx, change, serving.map(|unit| unit.service.clone()).collect()).await?;
+
     let mut leaving = Vec::from_iter(leaving);
     leaving.sort_by_key(|(name, _)| !is_trigger(name));
     for (name, ClaimedUnit { service, was_running, enables, .. }) in leaving {
         tracing::info!(service, unit = name, "the unit leaves with its service");
-        steps.extend(for_firewall(cx, &service, &name, FirewallWork::SaveOthers));
-        if was_running {
-            cx.ledger.footprint.given_back.insert(name.clone());
-        } else {
-            steps.push(Step::of(&service, UnitWork::Change(Verb::Stop, name.clone())));
-            super::actions::note(cx.run, &service, ec_wire::actions::Verb::Stop);
+        keep_rules(cx, &name, FirewallWork::SaveOthers).await?;
+        if !was_running {
+            cx.change_unit(Verb::Stop, &name).await?;
+            cx.account.note_verb(&service, ec_wire::actions::Verb::Stop);
         }
         if enables {
-            steps.push(Step::of(&service, UnitWork::Change(Verb::Disable, name.clone())));
+            cx.change_unit(Verb::Disable, &name).await?;
         }
-        steps.extend(for_firewall(cx, &service, &name, FirewallWork::Restore));
-        steps.push(Step::recording(&service, move |footprint| drop(footprint.units.remove(&name))));
+        keep_rules(cx, &name, FirewallWork::Restore).await?;
+        cx.ledger.footprint.units.remove(&name);
     }
-    steps
+    Ok(())
 }
 
 /// The revert of a failed first installation changes no file, and may leave its unit down all the same.
-pub(super) fn warn_of_given_back(cx: &mut Context<'_>) -> Vec<Step> {
-    let mut steps = Vec::new();
-    for unit in cx.ledger.footprint.given_back.clone() {
-        steps.push(Step::of_node(UnitWork::HasFailed(unit.clone())).found(move |cx, has_failed: bool| {
-            if has_failed {
-                let warning = "it ran before the agent took it over, and fails with the machine's original files";
-                cx.run.reports.push(warning_step(&unit, "files", &[warning.to_owned()]));
-            }
-        }));
+pub(super) async fn warn_of_given_back(cx: &mut Context<'_>, transition: &Transition) -> Result<(), Halt> {
+    if transition.course == Course::Resume {
+        return Ok(());
     }
-    steps
+    for unit in cx.ledger.footprint.given_back.clone() {
+        if cx.has_failed(&unit).await? {
+            let warning = "it ran before the agent took it over, and fails with the machine's original files";
+            cx.account.warn(&unit, "files", &[warning.to_owned()]);
+        }
+    }
+    Ok(())
 }
 
 /// Forgets the units that were given back to the machine, once they work or a service has them again.
-pub(super) fn review_given_back(cx: &mut Context<'_>) -> Vec<Step> {
-    let mut steps = Vec::new();
+pub(super) async fn review_given_back(cx: &mut Context<'_>) -> Result<(), Halt> {
     for unit in cx.ledger.footprint.given_back.clone() {
-        steps.push(Step::of_node(UnitWork::HasFailed(unit.clone())).found(move |cx, has_failed: bool| {
-            if !has_failed || cx.ledger.footprint.units.contains_key(&unit) {
-                cx.ledger.footprint.given_back.remove(&unit);
-            }
-        }));
+        if !cx.has_failed(&unit).await? || cx.ledger.footprint.units.contains_key(&unit) {
+            cx.ledger.footprint.given_back.remove(&unit);
+        }
     }
-    steps
+    Ok(())
 }
 
-/// Returns no step for other units than the firewall's. No failure here may keep a unit from starting or leaving.
-pub(super) fn for_firewall(cx: &Context<'_>, service: &str, unit: &str, work: FirewallWork) -> Vec<Step> {
-    let step = Step::of(service, UnitWork::Firewall(work)).on_any_answer(move |_, event| {
-        if let Event::Obstacle(error) = event {
-            tracing::warn!(%error, ?work, "the firewall's previous rules may not be restored");
-        }
-    });
-    is_firewall(cx, unit).then_some(step).into_iter().collect()
+/// Does nothing for other units than the firewall's. No failure here may keep a unit from starting or leaving.
+pub(super) async fn keep_rules(cx: &mut Context<'_>, unit: &str, work: FirewallWork) -> Result<(), Halt> {
+    if !is_firewall(cx, unit) {
+        return Ok(());
+    }
+    despite_obstacle(cx.keep_firewall(work).await, "the firewall's previous rules may not be restored")
 }
 
 fn is_firewall(cx: &Context<'_>, unit: &str) -> bool {
@@ -205,14 +203,13 @@ fn is_firewall(cx: &Context<'_>, unit: &str) -> bool {
 }
 
 /// Enables the new units of the accepted services, and forgets those of others.
-pub(super) fn enable(cx: &mut Context<'_>) -> Vec<Step> {
-    let plan = cx.plan();
+pub(super) async fn enable(cx: &mut Context<'_>, plan: &Services) -> Result<(), Halt> {
     let footprint = &mut cx.ledger.footprint;
     if !footprint.is_active {
-        return Vec::new();
+        return Ok(());
     }
     for (name, mut unit) in std::mem::take(&mut footprint.units) {
-        let users = footprint.users_of(&name, &plan);
+        let users = footprint.users_of(&name, plan);
         let Some(first) = users.first() else { continue };
         // After a rename, a unit belongs to the new service.
         if !users.contains(&unit.service) {
@@ -225,36 +222,32 @@ pub(super) fn enable(cx: &mut Context<'_>) -> Vec<Step> {
     // A socket cannot start after its service.
     new.sort_by_key(|name| !name.ends_with(".socket"));
     if new.is_empty() {
-        return Vec::new();
+        return Ok(());
     }
-    vec![Step::of_node(UnitWork::Show(new)).then(|cx, units: Vec<UnitState>| {
-        // The first installation of a masked unit goes on once an operator has unmasked it.
-        units.into_iter().filter(|unit| !unit.is_masked).flat_map(|unit| enable_unit(cx, unit)).collect()
-    })]
-}
 
-fn enable_unit(cx: &mut Context<'_>, unit: UnitState) -> Vec<Step> {
+    let mut units = cx.show_units(&new).await?;
+    // The first installation of a masked unit goes on once an operator has unmasked it.
+    units.retain(|unit| !unit.is_masked);
     let footprint = &mut cx.ledger.footprint;
-    let was_brought = footprint.brought.values().flatten().any(|brought| is_same_unit(brought, &unit.name));
-    let Some(claimed) = footprint.units.get_mut(&unit.name) else { return Vec::new() };
-    claimed.enables |= (was_brought && unit.is_disabled) || unit.needs_enabling;
-    claimed.is_settled = !claimed.enables;
-    if claimed.is_settled {
-        return Vec::new();
+    let mut enabling = Vec::new();
+    for unit in units {
+        let was_brought = footprint.brought.values().flatten().any(|brought| is_same_unit(brought, &unit.name));
+        let Some(claimed) = footprint.units.get_mut(&unit.name) else { continue };
+        claimed.enables |= (was_brought && unit.is_disabled) || unit.needs_enabling;
+        claimed.is_settled = !claimed.enables;
+        if claimed.enables {
+            // An earlier agent has started it, and the machine may have rebooted before the unit was enabled.
+            let starts = !unit.is_running && !claimed.was_running && !cx.memory.switched.contains_key(&claimed.service);
+            enabling.push((unit.name, starts.then(|| claimed.service.clone())));
+        }
     }
-
-    let mut steps = Vec::new();
-    // An earlier agent has started it, and the machine may have rebooted before the unit was enabled.
-    if !unit.is_running && !claimed.was_running && !cx.memory.switched.contains_key(&claimed.service) {
-        let service = claimed.service.clone();
-        let start = Step::of(&service, UnitWork::Change(Verb::Start, unit.name.clone()));
-        steps.push(start.after(|cx| {
+    for (name, starting_service) in enabling {
+        if let Some(service) = starting_service {
+            cx.change_unit(Verb::Start, &name).await?;
             cx.memory.switched.insert(service, cx.seen.now.instant);
-        }));
+        }
+        let is_done = cx.change_unit(Verb::Enable, &name).await?;
+        cx.ledger.footprint.units.entry(name).and_modify(|claimed| claimed.is_settled = is_done);
     }
-    let enable = Step::of(&claimed.service, UnitWork::Change(Verb::Enable, unit.name.clone()));
-    steps.push(enable.found(|cx, is_done: bool| {
-        cx.ledger.footprint.units.entry(unit.name).and_modify(|claimed| claimed.is_settled = is_done);
-    }));
-    steps
+    Ok(())
 }

@@ -1,4 +1,4 @@
-//! The commands of a service. No probe of a service runs between its consecutive commands.
+//! The commands of a service.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,7 +16,6 @@ pub const CANNOT_ISOLATE_STATUS: u8 = 125;
 /// Begins each line in which the checks of paths name a mistake.
 pub const ERROR_MARK: &str = "error: ";
 
-/// Answer: [`Ran`].
 #[derive(Debug)]
 pub struct Command {
     pub service: Arc<Service>,
@@ -114,4 +113,10 @@ pub struct Ran {
     pub verb: Option<Verb>,
     /// What a proof has found.
     pub discrepancies: Vec<Discrepancy>,
+}
+
+impl Ran {
+    pub(crate) fn has_exited_with(&self, status: i32) -> bool {
+        self.reports.iter().any(|report| report.exit == Some(status))
+    }
 }

@@ -3,14 +3,7 @@
 use config_documents::schema::downloads::Download;
 use ec_wire::Target;
 
-#[derive(Debug)]
-pub enum DownloadWork {
-    /// Starts a download unless the node has the release or is downloading it, and waits a few seconds for its end.
-    /// Answer: [`Provided`]. It is postponed by a newer target.
-    Provide(Box<Order>),
-    /// Removes old releases beside the `running` ones, except the `wanted` ones. Cancels a download that is not wanted.
-    Prune { running: Vec<Download>, wanted: Vec<Download> },
-}
+use super::prerequisites::Obstacle;
 
 #[derive(Debug)]
 pub struct Order {
@@ -35,4 +28,5 @@ pub enum Provided {
     Downloaded,
     /// With its progress, in words.
     Underway(String),
+    Unavailable(Obstacle),
 }

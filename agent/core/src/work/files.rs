@@ -8,22 +8,12 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Heads, InstallEntry, MachinePath, NodeRevisions, Revisions, Services, TreePath};
+use crate::{Heads, InstallEntry, MachinePath, NodeRevisions, Revisions, Services};
 
 #[derive(Debug)]
 pub enum FileWork {
     /// Gives a new node its working copy, unless that has edits.
     CheckOut(Heads),
-    /// Answer: the machine's own files that a plan would change or remove.
-    FindOwn(Box<OwnSearch>),
-    /// Records that those have been replaced, except for these held services. Answer: the replaced files.
-    NoteReplaced(BTreeSet<String>),
-    /// Answer: the files of these entries that were edited by hand, and that the installation has not replaced since.
-    FindEdits(Vec<InstallEntry>),
-    /// Compares the desired files with the machine, and lists the changes for the commands. Answer: [`Compared`].
-    Compare(Box<Comparison>),
-    /// Writes the next working copy beside the present one. No local edit blocks the `reverted` paths.
-    Stage { heads: Heads, reverted: BTreeSet<TreePath>, reason: &'static str },
     /// Discards what is compared and staged.
     Abandon,
     /// Makes the journal durable.
@@ -32,28 +22,18 @@ pub enum FileWork {
     Exchange,
     /// Waits until the directories that programs have open show the new working copy.
     AwaitExchange,
-    /// Puts the new files in place. A failure is a refusal. With `is_repeated` it is an error, so the attempt is repeated.
-    Install { is_repeated: bool },
-    /// Puts the former files back. Answer: whether there was a journal.
-    Restore(Share),
-    /// Moves the working copy back. Local edits refuse that, unless they are saved and dropped.
-    MoveBack { heads: Heads, drops_edits: bool },
-    /// Ends the installation with its new files. Answer: remarks for the operator.
-    Finish,
+    /// Puts the files from before an accepted update in place. A failure is an error, so the attempt is repeated.
+    InstallFormer,
+    /// Moves the working copy back. Local edits are saved and dropped.
+    MoveBackOverEdits(Heads),
     /// Ends the installation of files that are restored.
     Forget(Share),
     /// Ends an installation whose end was not recorded.
     Complete,
     /// Removes the journals of all ways back but these.
     KeepJournals(BTreeSet<u64>),
-    /// Lets the next comparisons replace the edited files of these entries. Answer: whether there are any.
-    DropEdits(Vec<InstallEntry>),
-    /// Protects edits again.
+    /// Protects the edits again that comparisons were allowed to replace.
     ProtectEdits,
-    /// Answer: whether an installed file of these entries has a secret.
-    HasSecrets(Vec<InstallEntry>),
-    /// Answer: whether an installed file of these entries has taken the place of a unit of the machine.
-    HasFormerUnits(Vec<InstallEntry>),
     /// Removes the values that no installed file has.
     RemoveUnusedSecrets,
 }
@@ -228,4 +208,19 @@ pub struct Compared {
     pub changes_documents: bool,
     /// Why the former files of a way back cannot be installed. The services and the working copy still go back.
     pub problem: Option<String>,
+}
+
+/// What has removed the last file of a service.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Removal {
+    /// The service has files.
+    HasFiles,
+    /// It never had any.
+    Nothing,
+    /// A commit that has removed the service too.
+    WithService,
+    /// A commit that is no revert.
+    Commit,
+    /// A revert. With the revisions before the commits that it undoes.
+    Revert(Heads),
 }

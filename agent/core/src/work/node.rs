@@ -14,14 +14,10 @@ use crate::{Heads, MachinePath, Service, Services};
 pub enum NodeWork {
     /// Declares these services to the servers, and probes them.
     Watch(Arc<Services>),
-    /// Probes these services now. Answer: those that are failing already, or fail `health_fall` times in a row.
-    Probe(BTreeSet<String>),
     /// By service: the change that its `health` has to confirm. `None` ends a probation.
     Probations(BTreeMap<String, Option<NewProbation>>),
     /// Has the machine compared with this, for findings.
     Expect(Box<Expected>),
-    /// Enables and starts the daemons to which the working copy gives work, except these. Answer: their names.
-    StartDaemons(BTreeSet<String>),
     ServeMetrics(Metrics),
 
     /// Finds the servers that the node reaches, unless that is known for this serial. Waits this long for one.
@@ -31,12 +27,8 @@ pub enum NodeWork {
     },
     ForgetReach,
 
-    /// Answer: whether the node must own no virtual address, because its services are not ready.
-    IsUnready,
-    /// Says why that is so, or ends it.
+    /// Says why the node must own no virtual address, or ends that.
     SetUnready(Option<String>),
-    /// Answer: those of these services that a check of an address names.
-    CheckedByAddresses(Vec<String>),
     /// Moves the addresses that other nodes can take, because this service is about to stop.
     GiveWay(String),
     EndGivingWay,

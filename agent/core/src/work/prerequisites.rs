@@ -1,12 +1,11 @@
 //! Work on what the files of a service need: sources, packages, accounts and directories. None of it deletes data.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
-use config_documents::schema::prerequisites::{Directory, User};
+use config_documents::schema::prerequisites::Directory;
 
 use super::units::UnitState;
-use crate::{Heads, Installation, MachinePath, Permissions, Service};
+use crate::{MachinePath, Permissions};
 
 /// Why the machine does not have what a service needs.
 #[derive(Debug, thiserror::Error)]
@@ -32,8 +31,6 @@ impl Obstacle {
 
 #[derive(Debug)]
 pub enum SourceWork {
-    /// Answer: the files of the service's `sources` at these revisions.
-    Render(Arc<Service>, Heads),
     /// Saves the machine's own file at a path, before the agent's first one.
     SaveFormer(MachinePath),
     /// Saves the file, unless it has this digest.
@@ -56,32 +53,10 @@ pub struct SourceFile {
 
 #[derive(Debug)]
 pub enum PackageWork {
-    /// Answer: those of these entries of `packages` whose own packages are not installed as named.
-    Lacking(Vec<String>),
-    /// Answer: what is [`Represented`] by these names.
-    Resolve(BTreeSet<String>),
-    /// Answer: the [`Installation`] before anything is installed for this service.
-    Snapshot(String),
-    /// Answer: the [`Removals`] that the order would cause. It is an obstacle if the order would do other harm.
-    Simulate(Order),
-    /// Installs, and starts nothing. `replaces` says whether the simulation has shown removals. Answer: warnings.
-    Install {
-        order: Order,
-        replaces: bool,
-    },
     /// Installs those of the order's packages of which no version is installed.
     Reinstall(Order),
     /// Keeps the package manager from removing these packages as unused dependencies.
     MarkWanted(BTreeSet<String>),
-    /// Answer: the names of all packages that would leave with those of the order. It is an obstacle if one is not
-    /// removable.
-    SimulateRemoval(Order),
-    /// Answer: those of these names that neither the machine nor a source knows.
-    Unknown(Vec<String>),
-    /// Downloads an installed package for the way back. Answer: warnings.
-    SaveCopy(String),
-    /// Answer: the states of an installed package's units.
-    UnitsOf(String),
     /// Removes packages, and keeps their configuration.
     Remove(Vec<String>),
     /// Like `Reinstall`, from the saved copies. If that fails, it asks the sources unless `is_offline`.
@@ -92,11 +67,6 @@ pub enum PackageWork {
     DiscardCopy(String),
     /// Completes an installation during which the machine or the agent has ended.
     Complete,
-    /// Compares packages and units with those before an installation. `units` are those of its service. Answer: [`Brought`].
-    Compare {
-        before: Installation,
-        units: Vec<String>,
-    },
 }
 
 #[derive(Clone, Debug)]
@@ -158,13 +128,6 @@ pub struct Brought {
 #[derive(Debug)]
 pub enum AccountWork {
     Group(String),
-    /// Answer: remarks for the operator.
-    User(User),
-    /// Creates the group if necessary. Answer: whether the user is in it.
-    IsMember {
-        user: String,
-        group: String,
-    },
     Join {
         user: String,
         group: String,
@@ -176,8 +139,6 @@ pub enum AccountWork {
     Directories(Vec<Directory>),
     /// The same, but a directory stays as it is if it has files, or another owner than root.
     UnusedDirectories(Vec<Directory>),
-    /// Answer: those of the directory, if there is one.
-    ReadPermissions(MachinePath),
     /// Creates no directory.
     SetPermissions(MachinePath, Permissions),
     /// Lets a boot make these directories of a service. With none, it makes none.

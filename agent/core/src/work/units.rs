@@ -1,23 +1,5 @@
 //! Work on systemd's units, and on the tables of the firewall, whose unit affects those of other programs.
 
-#[derive(Debug)]
-pub enum UnitWork {
-    /// Answer: their states. It is empty where systemd does not answer.
-    Show(Vec<String>),
-    /// Answer: whether the compared files of a service were in place before these units, and those of the files, started.
-    HaveLoaded {
-        service: String,
-        units: Vec<String>,
-    },
-    /// Answer: whether this unit, or one that it wraps, has failed.
-    HasFailed(String),
-    /// Answer: whether it has succeeded.
-    Change(Verb, String),
-    /// Makes systemd read its files and run its generators, if the installation may have changed a unit.
-    ReadFiles(AffectedUnits),
-    Firewall(FirewallWork),
-}
-
 /// The units of the services whose files have changed.
 #[derive(Debug, Default)]
 pub struct AffectedUnits {

@@ -4,8 +4,9 @@ use ec_wire::Timers;
 use ec_wire::actions::Verb;
 
 use super::World;
+use crate::TrialResult;
+use crate::simulation::driver::run_until_killed;
 use crate::simulation::history::{Flaw, Part, Text, heads};
-use crate::{Action, TrialResult};
 
 /// The services that get a new file, each with its flaw.
 type Commit = &'static [(&'static str, Option<Flaw>)];
@@ -26,13 +27,10 @@ impl World {
     /// Tries the newest revision as an edit of the one before it.
     fn try_newest(&mut self) -> TrialResult {
         let revision = self.history.head();
-        let mut action = self.agent.start_trial(heads(revision - 1), heads(revision), &self.observe());
-        while let Action::Perform(work) = action {
-            let event = self.perform(work, false);
-            action = self.agent.handle(event, &self.observe());
-        }
+        let (agent, mut driver) = self.parts();
+        let result =
+            run_until_killed(agent.try_edit(&mut driver, heads(revision - 1), heads(revision))).unwrap().unwrap();
         self.machine.checks.clear();
-        let Action::Answer(result) = action else { panic!("a trial run ends with an answer") };
         result
     }
 }
