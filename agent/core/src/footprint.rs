@@ -7,6 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use config_documents::reload::UnitReload;
 use serde::{Deserialize, Serialize};
 
+use crate::claims::former::FormerClaims;
+use crate::claims::{Claim, Claims, Departure, Release, release};
 use crate::migration::MigrationRecord;
 use crate::services::is_same_unit;
 use crate::{Heads, MachinePath, Service, Services};
@@ -34,7 +36,9 @@ pub struct Footprint {
     /// A released agent has begun it, and it withdraws any service that leaves.
     pub(crate) withdraws: bool,
     pub(crate) has_sent_facts: bool,
-    pub(crate) units: BTreeMap<String, ClaimedUnit>,
+    pub(crate) claims: Claims,
+    #[serde(flatten)]
+    former: FormerClaims,
     /// The daemons that were enabled once.
     pub(crate) daemons: BTreeSet<String>,
     /// Why the node last had to own no virtual address.
@@ -42,10 +46,6 @@ pub struct Footprint {
     pub(crate) unready: Unready,
     /// The services whose first installation was accepted, and not taken back since. Also those that were only forgotten.
     pub(crate) settled: BTreeSet<String>,
-    pub(crate) sources: BTreeMap<MachinePath, Source>,
-    /// The services that have a file in `/etc/tmpfiles.d`.
-    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
-    pub(crate) tmpfiles: BTreeSet<String>,
     /// An installation of packages that has begun.
     pub(crate) installation: Option<Installation>,
     /// By package: the units that its installation has enabled. They start with a service that names the package.
@@ -54,18 +54,6 @@ pub struct Footprint {
     pub(crate) upgraded: BTreeSet<String>,
     /// The packages that the last installation has left unfinished.
     pub(crate) broken: BTreeSet<String>,
-    /// By service.
-    pub(crate) replacements: BTreeMap<String, Replacement>,
-    /// By package: those that the agent has found installed, although `removes` names them.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub(crate) removed: BTreeMap<String, RemovedPackage>,
-    /// By unit.
-    pub(crate) displaced: BTreeMap<String, Displaced>,
-    /// By service: those that the agent has added.
-    pub(crate) memberships: BTreeMap<String, BTreeSet<Membership>>,
-    /// The declarations that have found their directories on the machine, oldest first.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) directories: Vec<TakenDirectory>,
     /// The units of forgotten services that had files with secrets.
     pub(crate) abandoned: BTreeMap<String, Vec<String>>,
     /// The retired services of which the agent knew no unit to stop.
@@ -85,13 +73,6 @@ pub struct Footprint {
     pub(crate) migrations: BTreeMap<String, Vec<MigrationRecord>>,
 }
 
-/// A file of `sources` as the agent has written it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Source {
-    pub(crate) service: String,
-    pub(crate) sha256: String,
-}
-
 /// The machine before an installation of packages.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Installation {
@@ -104,76 +85,11 @@ pub struct Installation {
     pub boot_id: String,
 }
 
-/// The packages that have given way to a service, and those that have come instead.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Replacement {
-    pub(crate) removed: BTreeSet<String>,
-    pub(crate) added: BTreeSet<String>,
-}
-
-/// A package of the machine that a service removes.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct RemovedPackage {
-    pub(crate) service: String,
-    pub(crate) intent: Intent,
-    /// As they were before the removal.
-    pub(crate) units: BTreeMap<String, Displaced>,
-}
-
-/// What the last list that has changed a package's entry in `removes` wanted.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Intent {
-    #[default]
-    Remove,
-    Restore,
-    /// An ordinary commit has deleted the entry, and the package stays away.
-    Forget,
-}
-
-/// A unit of the machine that a service replaces or removes.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Displaced {
-    pub(crate) service: String,
-    pub(crate) was_running: bool,
-    pub(crate) was_enabled: bool,
-    /// From then on the unit is the operator's.
-    pub(crate) is_stopped: bool,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) struct Membership {
-    pub(crate) user: String,
-    pub(crate) group: String,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct TakenDirectory {
-    pub(crate) service: String,
-    pub(crate) path: MachinePath,
-    /// As declared, like `mode`.
-    pub(crate) owner: Option<String>,
-    pub(crate) mode: Option<u32>,
-    pub(crate) former: Permissions,
-    /// Its declaration was accepted, and nothing has begun to take that back.
-    pub(crate) is_settled: bool,
-}
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Permissions {
     pub uid: u32,
     pub gid: u32,
     pub mode: u32,
-}
-
-/// What the agent has done to a unit, from its service's first installation on.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct ClaimedUnit {
-    pub(crate) service: String,
-    pub(crate) was_running: bool,
-    /// The agent enables it, or has done so.
-    pub(crate) enables: bool,
-    /// The first installation was accepted. From then on the unit is the operator's.
-    pub(crate) is_settled: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -187,6 +103,13 @@ pub(crate) enum Unready {
 }
 
 impl Footprint {
+    /// Follows the decoding. Takes over the records of an agent up to 0.6.0, if that has written the file last.
+    pub fn convert(&mut self) {
+        if let Some(claims) = self.former.convert() {
+            self.claims = claims;
+        }
+    }
+
     /// Notes the services of the machine that this one replaces, if there was one.
     pub fn note_predecessor(&mut self, services: Vec<String>) {
         self.unready = if services.is_empty() { Unready::New } else { Unready::Replaced(services) };
@@ -246,6 +169,26 @@ impl Footprint {
         !is_in_plan && self.settled.contains(service)
     }
 
+    /// Says why a plan lacks something of a service, after the list that has led to that plan.
+    pub(crate) fn departure(&self, service: &str, plan: &Services) -> Departure {
+        if self.is_kept(service, plan) {
+            Departure::ServiceDropped
+        } else if plan.runs(service) {
+            Departure::KeyDropped
+        } else if self.retired.iter().any(|one| one == service) {
+            Departure::Retired
+        } else if self.withdrawn.iter().any(|one| one == service) {
+            Departure::Reverted
+        } else {
+            Departure::Failed
+        }
+    }
+
+    /// Whether a thing that a plan lacks has to return to what it was.
+    pub(crate) fn must_restore(&self, claim: &Claim, plan: &Services) -> bool {
+        release(claim, self.departure(&claim.service, plan)) == Release::Restore
+    }
+
     /// Returns the units of a service, and those that the packages which it names have brought.
     pub(crate) fn units_of(&self, service: &Service) -> Vec<String> {
         let mut units = service.units.clone();
@@ -276,11 +219,6 @@ impl Footprint {
             }
         }
         users
-    }
-
-    /// Whether the agent has stopped a unit for a service, and knows how to restore it.
-    pub(crate) fn has_displaced(&self, unit: &str) -> bool {
-        self.displaced.contains_key(unit) || self.removed.values().any(|package| package.units.contains_key(unit))
     }
 
     pub(crate) fn needs_unit(&self, unit: &str, plan: &Services) -> bool {

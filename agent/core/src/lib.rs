@@ -15,6 +15,7 @@
 //! Non-goals: this crate reads no disk and no clock, starts no process, and interprets no content of a file.
 
 mod agent;
+mod claims;
 mod context;
 mod difference;
 mod discrepancy;

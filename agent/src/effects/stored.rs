@@ -61,6 +61,7 @@ impl LedgerFiles {
         stored.way_back.resume_timers(now);
         stored.record = load(&data.join(RECORD), parse_record)?;
         stored.footprint = load(&data.join(FOOTPRINT), parse)?;
+        stored.footprint.convert();
         stored.progress = load(&data.join(PROGRESS), parse)?;
         let activated: Option<_> = load(&data.join(ACTIVATED), parse)?;
         let mut ledger = stored.clone();

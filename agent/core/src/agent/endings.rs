@@ -170,8 +170,7 @@ impl Attempt<'_> {
     fn is_costly(&self, command: &StepReport, plans: &Plans) -> bool {
         let Some(service) = plans.to.get(&command.service) else { return false };
         let has_hung = command.exit.is_none() && Duration::from_millis(command.duration_ms) >= service.timeout;
-        has_hung
-            || (!plans.from.runs(&service.name) && self.cx.ledger.footprint.replacements.contains_key(&service.name))
+        has_hung || (!plans.from.runs(&service.name) && steps::has_replaced(&self.cx.ledger.footprint, &service.name))
     }
 
     /// Records a failure before its rollback, so that an agent which is killed meanwhile does not try the target again.

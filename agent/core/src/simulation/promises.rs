@@ -9,7 +9,7 @@ use super::machine::{OWN_FILE, Unit};
 use super::world::World;
 use super::{Checked, Promise};
 use crate::NodeRevisions;
-use crate::footprint::Intent;
+use crate::claims::{Release, Thing};
 
 pub(super) fn require(holds: bool, promise: Promise, how: impl FnOnce() -> String) -> Checked {
     if holds { Ok(()) } else { Err((promise, how())) }
@@ -85,7 +85,10 @@ impl World {
         let unit = self.machine.unit(package);
         if is_named {
             // A revert that fails leaves the package that it has brought back.
-            let is_restored = footprint.removed.get(package).is_some_and(|known| known.intent == Intent::Restore);
+            let is_restored = footprint
+                .claims
+                .get(&Thing::RemovedPackage(package.into()))
+                .is_some_and(|claim| claim.fate() == Some(Release::Restore));
             return require((!is_installed && !unit.is_running) || is_restored, Promise::Plan, how);
         }
         let is_back = is_installed && unit.is_running && unit.is_enabled;

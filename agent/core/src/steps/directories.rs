@@ -7,8 +7,8 @@ use config_documents::schema::prerequisites::Directory;
 
 use super::prerequisites::Due;
 use super::{Plans, prerequisites};
+use crate::claims::{Before, Claim, Departure, Release, Thing, release};
 use crate::context::Context;
-use crate::footprint::TakenDirectory;
 use crate::halt::despite_obstacle;
 use crate::transition::Course;
 use crate::work::prerequisites::AccountWork;
@@ -40,20 +40,16 @@ async fn provide_for(cx: &mut Context<'_>, plans: &Plans, service: &Service) -> 
 }
 
 async fn note_former(cx: &mut Context<'_>, plans: &Plans, service: &str, directory: &Directory) -> Result<(), Unmet> {
-    let path = MachinePath::new(&directory.path);
-    let former = cx.read_permissions(&path).await?;
-    let taken = &mut cx.ledger.footprint.directories;
+    let former = cx.read_permissions(&MachinePath::new(&directory.path)).await?;
+    let claims = &mut cx.ledger.footprint.claims;
+    let thing = thing_of(directory);
     // Only a revert returns to an earlier declaration. Any other commit makes a new one.
     if !plans.reverts(service) {
-        taken.retain(|known| !known.is_settled || !is_of(known, directory));
+        claims.remove_if(|known| known.is_settled && known.thing == thing);
     }
-    // An interrupted try has changed the directory already.
-    if let Some(former) = former
-        && !taken.iter().any(|known| is_of(known, directory))
-    {
-        let service = service.to_owned();
-        let mode = directory.mode.map(|mode| mode.0);
-        taken.push(TakenDirectory { service, path, owner: directory.owner.clone(), mode, former, is_settled: false });
+    // An interrupted try has claimed and changed the directory already.
+    if let Some(former) = former {
+        claims.get_or_add(Claim::new(service, thing, Before::Directory(former)));
     }
     Ok(())
 }
@@ -72,32 +68,47 @@ pub(crate) async fn restore(cx: &mut Context<'_>, plans: &Plans) -> Result<(), H
 
 /// Returns the work that undoes the declarations which have failed, or which the list takes back.
 fn resets(cx: &mut Context<'_>, plans: &Plans) -> Vec<AccountWork> {
-    let Plans { transition, from, to } = plans;
     let mut resets = Vec::new();
-    for taken in cx.ledger.footprint.directories.iter_mut().rev().filter(|taken| !is_in(taken, to)) {
-        // A later commit may have removed the service, which keeps its directories.
-        let revert = transition.reverted.services.get(&taken.service);
-        let is_reverted = revert.is_some_and(|revert| revert.withdraws || to.get(&taken.service).is_some());
-        let has_returned = transition.course == Course::Return && transition.services.contains(&taken.service);
-        if is_in(taken, from) && (is_reverted || has_returned) {
-            taken.is_settled = false;
-        }
-        if !taken.is_settled {
-            resets.push(AccountWork::SetPermissions(taken.path.clone(), taken.former));
+    for claim in cx.ledger.footprint.claims.iter_mut().rev() {
+        if let Before::Directory(former) = claim.before
+            && !is_in(claim, &plans.to)
+            && release(claim, departure(claim, plans)) == Release::Restore
+        {
+            claim.is_settled = false;
+            resets.push(AccountWork::SetPermissions(MachinePath::new(claim.name()), former));
         }
     }
     resets
 }
 
+/// Says why the desired plan lacks the declaration of a directory.
+fn departure(claim: &Claim, plans: &Plans) -> Departure {
+    let Plans { transition, from, to } = plans;
+    // A later commit may have removed the service, which keeps its directories.
+    let revert = transition.reverted.services.get(&claim.service);
+    let is_reverted = revert.is_some_and(|revert| revert.withdraws || to.get(&claim.service).is_some());
+    let has_returned = transition.course == Course::Return && transition.services.contains(&claim.service);
+    if !claim.is_settled {
+        Departure::Failed
+    } else if is_in(claim, from) && (is_reverted || has_returned) {
+        Departure::Reverted
+    } else {
+        plans.departure_by_commit(&claim.service)
+    }
+}
+
 /// Forgets what no revert of the accepted plan can undo. After a refusal or a crash, no list may have undone it yet.
 pub(super) async fn settle(cx: &mut Context<'_>, accepted: &Plans) -> Result<(), Halt> {
     let plan = &accepted.to;
-    if cx.ledger.footprint.directories.iter().any(|taken| !taken.is_settled && !is_in(taken, plan)) {
+    if cx.ledger.footprint.claims.iter().any(|claim| is_directory(claim) && !claim.is_settled && !is_in(claim, plan)) {
         restore(cx, accepted).await?;
     }
-    cx.ledger.footprint.directories.retain_mut(|taken| {
-        taken.is_settled |= is_in(taken, plan);
-        taken.is_settled && declared(plan).any(|directory| directory.path == taken.path.as_str())
+    let claims = &mut cx.ledger.footprint.claims;
+    for claim in claims.iter_mut().filter(|claim| is_in(claim, plan)) {
+        claim.is_settled = true;
+    }
+    claims.remove_if(|claim| {
+        is_directory(claim) && !(claim.is_settled && declared(plan).any(|directory| directory.path == claim.name()))
     });
     Ok(())
 }
@@ -106,13 +117,17 @@ fn declared(plan: &Services) -> impl Iterator<Item = &Directory> {
     plan.running().flat_map(|service| &service.prerequisites.directories)
 }
 
-fn is_in(taken: &TakenDirectory, plan: &Services) -> bool {
-    declared(plan).any(|directory| is_of(taken, directory))
+fn is_directory(claim: &Claim) -> bool {
+    matches!(claim.thing, Thing::Directory { .. })
 }
 
-fn is_of(taken: &TakenDirectory, directory: &Directory) -> bool {
+fn is_in(claim: &Claim, plan: &Services) -> bool {
+    is_directory(claim) && declared(plan).any(|directory| thing_of(directory) == claim.thing)
+}
+
+fn thing_of(directory: &Directory) -> Thing {
     let mode = directory.mode.map(|mode| mode.0);
-    directory.path == taken.path.as_str() && directory.owner == taken.owner && mode == taken.mode
+    Thing::Directory { path: MachinePath::new(&directory.path), owner: directory.owner.clone(), mode }
 }
 
 async fn make(cx: &mut Context<'_>, service: &Service) -> Result<(), Unmet> {
@@ -133,21 +148,21 @@ pub(super) async fn place_tmpfiles(cx: &mut Context<'_>, accepted: &Plans) -> Re
         return Ok(());
     }
     let plan = &accepted.to;
-    let needy = plan.running().filter(|service| !volatile_directories(service).is_empty());
-    cx.ledger.footprint.tmpfiles.extend(needy.map(|service| service.name.clone()));
-
-    for name in cx.ledger.footprint.tmpfiles.clone() {
-        if cx.ledger.footprint.is_kept(&name, plan) {
+    for service in plan.running().filter(|service| !volatile_directories(service).is_empty()) {
+        cx.ledger.footprint.claims.add(Claim::new(&service.name, Thing::Tmpfiles, Before::Absent));
+    }
+    for claim in cx.ledger.footprint.claims.select(|claim| claim.thing == Thing::Tmpfiles) {
+        let running = plan.get(&claim.service).filter(|service| !service.is_idle);
+        let directories = running.map(|service| volatile_directories(service)).unwrap_or_default();
+        let is_leaving = directories.is_empty();
+        if is_leaving && !cx.ledger.footprint.must_restore(&claim, plan) {
             continue;
         }
-        let running = plan.get(&name).filter(|service| !service.is_idle);
-        let directories = running.map(|service| volatile_directories(service)).unwrap_or_default();
-        let is_removed = directories.is_empty();
-        let result = cx.change_accounts(AccountWork::Tmpfiles(name.clone(), directories)).await;
-        if is_removed && result.is_ok() {
-            cx.ledger.footprint.tmpfiles.remove(&name);
+        let result = cx.change_accounts(AccountWork::Tmpfiles(claim.service.clone(), directories)).await;
+        if is_leaving && result.is_ok() {
+            cx.ledger.footprint.claims.remove(&claim);
         }
-        prerequisites::judge(cx, accepted, &name, result)?;
+        prerequisites::judge(cx, accepted, &claim.service, result)?;
     }
     Ok(())
 }

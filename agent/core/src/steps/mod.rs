@@ -59,6 +59,7 @@ pub(crate) use self::files::{Restored, abandon, failed_after, pending_update};
 use self::plans::Change;
 pub(crate) use self::plans::{Plans, read_accepted};
 use self::removed::Removing;
+pub(crate) use self::replaced::has_replaced;
 use self::takeover::{Inherited, Takeovers};
 pub(crate) use self::ties::survey;
 pub(crate) use self::verification::{recover, verify_again};

@@ -11,7 +11,7 @@ use ec_wire::FailureCause;
 use ec_wire::name_lists::many_names;
 use ec_wire::remedies::{WOULD_LOAD, WOULD_RECONFIGURE, WOULD_REPLACE, WOULD_SET_PASSWORD, WOULD_START};
 
-use super::{Change, Plans, Takeovers, files, takeover};
+use super::{Change, Plans, Takeovers, files, sources, takeover};
 use crate::context::Context;
 use crate::refusal::blame;
 use crate::transition::{Course, Transition};
@@ -41,7 +41,7 @@ async fn search(cx: &mut Context<'_>, plans: &Plans, takeovers: &Takeovers) -> R
         to: plans.transition.to.clone(),
         plan: Arc::clone(&plans.to),
         layers,
-        sources: cx.ledger.footprint.sources.keys().cloned().collect(),
+        sources: sources::paths(&cx.ledger.footprint, None).into_iter().collect(),
         takeovers: takeovers.clone(),
         // A repair says nothing about the target that waits.
         is_remembered: plans.course() == Course::Update,

@@ -8,7 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use ec_wire::ReportState;
 
 use super::prerequisites::Due;
-use super::{Plans, prerequisites, replaced};
+use super::{Plans, prerequisites, replaced, sources};
+use crate::claims::{Claim, Thing};
 use crate::context::Context;
 use crate::services::is_same_unit;
 use crate::transition::Course;
@@ -16,7 +17,7 @@ use crate::work::prerequisites::{
     Brought, InstalledVersion, LackingPackage, Obstacle, Order, PackageWork, Represented,
 };
 use crate::work::units::Verb;
-use crate::{Footprint, Halt, Installation, MachinePath, Service, Services, Setback, Unmet};
+use crate::{Footprint, Halt, Installation, Service, Services, Setback, Unmet};
 
 /// Ends an installation that a crash has interrupted.
 pub(super) async fn complete(cx: &mut Context<'_>, plans: &Plans) -> Result<(), Setback> {
@@ -88,7 +89,7 @@ async fn install_for(
     removable.retain(|name| !fixed.contains(name));
     // No source blocks a revert.
     let judges_sources = has_new_sources && !is_reverted(plans, name);
-    let judged_sources = if judges_sources { sources_of(&cx.ledger.footprint, name) } else { Vec::new() };
+    let judged_sources = if judges_sources { sources::paths(&cx.ledger.footprint, Some(name)) } else { Vec::new() };
     let order = Order { packages, removable, fixed, refreshes: service.sources.is_some(), judged_sources };
 
     begin_installation(cx, name).await?;
@@ -151,13 +152,8 @@ fn replaces_others(plans: &Plans, service: &str) -> bool {
     both.is_some_and(|(old, new)| old.prerequisites.replaces != new.prerequisites.replaces)
 }
 
-pub(super) fn is_reverted(plans: &Plans, service: &str) -> bool {
+fn is_reverted(plans: &Plans, service: &str) -> bool {
     plans.course() == Course::Return || plans.reverts(service)
-}
-
-fn sources_of(footprint: &Footprint, service: &str) -> Vec<MachinePath> {
-    let own = footprint.sources.iter().filter(|(_, source)| source.service == service);
-    own.map(|(path, _)| path.clone()).collect()
 }
 
 /// Records the machine as it is, before work that changes packages. [`end_installation`] has to follow that work.
@@ -197,9 +193,7 @@ fn record_end(footprint: &mut Footprint, plan: &Services, before: &Installation,
     for service in plan.managed().filter(|service| service.package_names().any(|name| upgraded.contains(name))) {
         footprint.upgraded.insert(service.name.clone());
     }
-    if let Some(replacement) = footprint.replacements.get_mut(&before.service) {
-        replacement.added.extend(added);
-    }
+    replaced::note_added(footprint, &before.service, added);
     footprint.broken = brought.unfinished;
     footprint.installation = None;
 }
@@ -268,11 +262,18 @@ async fn apply(cx: &mut Context<'_>, service: &str, unit: String, fate: Fate) ->
 
 /// Returns the units that an installation has enabled and that the machine did not have, each with its package.
 fn new_units(footprint: &Footprint, brought: &Brought) -> BTreeMap<String, String> {
-    let is_operators =
-        |unit: &str| footprint.units.iter().any(|(name, own)| own.is_settled && is_same_unit(name, unit));
     let mut new = brought.units.clone();
-    new.retain(|unit, _| !footprint.has_displaced(unit) && !is_operators(unit));
+    new.retain(|unit, _| !footprint.claims.iter().any(|claim| shows_former(claim, unit)));
     new
+}
+
+/// Whether a claim shows that a unit has given way to a service, or is the operator's.
+fn shows_former(claim: &Claim, unit: &str) -> bool {
+    match &claim.thing {
+        Thing::DisplacedUnit(name) | Thing::UnitOfRemoved { unit: name, .. } => name == unit,
+        Thing::Unit(name) => claim.is_settled && is_same_unit(name, unit),
+        _ => false,
+    }
 }
 
 /// Returns those of `candidates` that some units need, also through further candidates.

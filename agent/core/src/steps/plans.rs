@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use ec_wire::GLOBAL;
 
+use crate::claims::Departure;
 use crate::context::{Account, Context};
 use crate::difference::Difference;
 use crate::transition::{Course, Transition};
@@ -49,6 +50,28 @@ impl Plans {
     /// Whether the target has a revert that changes a service.
     pub(super) fn reverts(&self, service: &str) -> bool {
         self.transition.reverted.services.contains_key(service)
+    }
+
+    /// Says why the list takes something of a service out of the plan.
+    pub(super) fn departure(&self, service: &str) -> Departure {
+        if self.course() == Course::Rollback {
+            Departure::Failed
+        } else if self.course() == Course::Return || self.reverts(service) {
+            Departure::Reverted
+        } else {
+            self.departure_by_commit(service)
+        }
+    }
+
+    /// The same, if the cause is an ordinary commit.
+    pub(super) fn departure_by_commit(&self, service: &str) -> Departure {
+        if self.to.get(service).is_some() {
+            Departure::KeyDropped
+        } else if self.from.get(service).is_some_and(|former| former.retires) {
+            Departure::Retired
+        } else {
+            Departure::ServiceDropped
+        }
     }
 }
 

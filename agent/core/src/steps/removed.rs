@@ -1,8 +1,7 @@
 //! The packages of `removes`, and how they come back.
 //!
 //! Invariants: a package is recorded and downloaded before it is removed, and is removed only after the update's checks
-//! have passed. Only a recorded package comes back, and only by a revert, a rollback or a retirement. An operator who
-//! deletes an old entry does not want the package again.
+//! have passed. Only a recorded package comes back.
 //!
 //! A package that conflicts with a new one leaves with that installation, and comes back like a [`replaced`] one.
 
@@ -12,10 +11,9 @@ use ec_wire::ReportState;
 
 use super::prerequisites::Due;
 use super::{Change, Plans, loading, packages, prerequisites, replaced};
+use crate::claims::{Before, Claim, Departure, Release, Thing, release};
 use crate::context::Context;
-use crate::footprint::Intent;
 use crate::halt::despite_obstacle;
-use crate::transition::Course;
 use crate::work::prerequisites::{InstalledVersion, Order, PackageWork};
 use crate::work::units::{Verb, is_trigger};
 use crate::{Footprint, Service, Services, Setback, Unmet};
@@ -39,8 +37,20 @@ pub(super) async fn prepare(cx: &mut Context<'_>, plans: &Plans, due: &Due) -> R
 
 /// Whether the agent itself may have installed such a package: as a recommendation, or for a revert that has failed.
 fn may_be_back(cx: &Context<'_>, service: &Service) -> bool {
-    let mut recorded = service.prerequisites.removes.iter().filter_map(|name| cx.ledger.footprint.removed.get(name));
-    !cx.memory.got_packages.is_empty() || recorded.any(|package| package.intent == Intent::Restore)
+    let mut recorded =
+        service.prerequisites.removes.iter().filter_map(|name| cx.ledger.footprint.claims.get(&thing_of(name)));
+    !cx.memory.got_packages.is_empty() || recorded.any(|claim| claim.fate() == Some(Release::Restore))
+}
+
+fn thing_of(package: &str) -> Thing {
+    Thing::RemovedPackage(package.to_owned())
+}
+
+/// Returns the claim of a package, which is this service's from now on.
+fn claim<'f>(footprint: &'f mut Footprint, service: &str, package: &str) -> &'f mut Claim {
+    let claim = footprint.claims.get_or_add(Claim::new(service, thing_of(package), Before::Installed));
+    service.clone_into(&mut claim.service);
+    claim
 }
 
 async fn prepare_for(
@@ -79,7 +89,7 @@ async fn warn_of_unknown(
     mut absent: Vec<String>,
 ) -> Result<(), Unmet> {
     let named_before = plans.from.removed_packages();
-    absent.retain(|name| !named_before.contains(name) && !cx.ledger.footprint.removed.contains_key(name));
+    absent.retain(|name| !named_before.contains(name) && !cx.ledger.footprint.claims.has(&thing_of(name)));
     if absent.is_empty() || plans.transition.from.is_empty() {
         return Ok(());
     }
@@ -91,11 +101,10 @@ async fn warn_of_unknown(
 
 async fn record_and_save(cx: &mut Context<'_>, service: &str, leaving: &BTreeSet<String>) -> Result<(), Unmet> {
     for name in leaving {
-        let package = cx.ledger.footprint.removed.entry(name.clone()).or_default();
-        service.clone_into(&mut package.service);
+        let claim = claim(&mut cx.ledger.footprint, service, name);
         // If this update fails too, the next one has to know that the package is back.
-        if package.intent != Intent::Restore {
-            package.intent = Intent::Remove;
+        if claim.fate() != Some(Release::Restore) {
+            claim.departure = None;
         }
     }
     // So the update has an effect, even if no declaration has changed.
@@ -134,25 +143,26 @@ pub(super) async fn remove(cx: &mut Context<'_>, change: &Change<'_>, removing: 
 
 async fn remove_for(cx: &mut Context<'_>, plan: &Services, service: &str, names: Vec<String>) -> Result<(), Unmet> {
     for name in &names {
-        stop_units(cx, plan, name).await?;
+        stop_units(cx, plan, service, name).await?;
     }
     packages::begin_installation(cx, service).await?;
     let result = cx.change_packages(PackageWork::Remove(names.clone())).await;
     if result.is_ok() {
-        let removed = cx.ledger.footprint.removed.iter_mut().filter(|(name, _)| names.contains(name));
-        removed.for_each(|(_, package)| package.intent = Intent::Remove);
+        for name in &names {
+            claim(&mut cx.ledger.footprint, service, name).departure = None;
+        }
     }
     packages::end_installation(cx, plan, result).await
 }
 
 /// They stay enabled, as after any removal. Otherwise a later installation of the package would not enable them.
-async fn stop_units(cx: &mut Context<'_>, plan: &Services, name: &str) -> Result<(), Unmet> {
+async fn stop_units(cx: &mut Context<'_>, plan: &Services, service: &str, name: &str) -> Result<(), Unmet> {
     let mut units = cx.units_of_package(name).await?;
     units.retain(|unit| !cx.ledger.footprint.needs_unit(&unit.id, plan));
     units.sort_by_key(|unit| !is_trigger(&unit.id));
-    let package = cx.ledger.footprint.removed.get_mut(name).expect("`prepare` has recorded it");
     for unit in units.iter().filter(|unit| unit.is_running || unit.is_enabled) {
-        package.units.entry(unit.id.clone()).or_insert(replaced::displaced(&package.service, unit));
+        let thing = Thing::UnitOfRemoved { package: name.to_owned(), unit: unit.id.clone() };
+        cx.ledger.footprint.claims.get_or_add(Claim::new(service, thing, unit.as_before()));
     }
     for unit in units.iter().filter(|unit| unit.is_running) {
         cx.change_unit(Verb::Stop, &unit.id).await?;
@@ -167,15 +177,18 @@ pub(super) async fn reinstall_leaving(cx: &mut Context<'_>, plans: &Plans) -> Re
     let mut returning = Vec::new();
     for service in plans.from.managed() {
         for name in service.prerequisites.removes.iter().filter(|name| !still_removed.contains(*name)) {
-            let intent = intent_of(plans, service, name);
-            if intent == Intent::Forget {
-                replaced::forget_package(&mut cx.ledger.footprint, name, &plans.from);
+            // A plan that installs the package takes its removal back.
+            let departure =
+                if plans.to.packages().contains(name) { Departure::Reverted } else { plans.departure(&service.name) };
+            let footprint = &mut cx.ledger.footprint;
+            let is_returning =
+                release(&Claim::new(&service.name, thing_of(name), Before::Installed), departure) == Release::Restore;
+            if !is_returning {
+                replaced::forget_package(footprint, name, &plans.from);
             }
-            let Some(package) = cx.ledger.footprint.removed.get_mut(name) else { continue };
-            package.service.clone_from(&service.name);
-            package.intent = intent;
-            if intent == Intent::Restore {
-                returning.push(name.clone());
+            if footprint.claims.has(&thing_of(name)) {
+                claim(footprint, &service.name, name).departure = Some(departure);
+                returning.extend(is_returning.then(|| name.clone()));
             }
         }
     }
@@ -213,34 +226,24 @@ pub(super) async fn note_returned(cx: &mut Context<'_>, plans: &Plans) -> Result
 
 async fn note_if_installed(cx: &mut Context<'_>, service: &str, name: &String) -> Result<(), Unmet> {
     if cx.lacking_packages(std::slice::from_ref(name)).await?.is_empty() {
-        let package = cx.ledger.footprint.removed.entry(name.clone()).or_default();
-        service.clone_into(&mut package.service);
-        package.intent = Intent::Restore;
+        claim(&mut cx.ledger.footprint, service, name).departure = Some(Departure::Reverted);
     }
     Ok(())
 }
 
-fn intent_of(plans: &Plans, former: &Service, package: &str) -> Intent {
-    let is_undone = plans.course() == Course::Rollback || packages::is_reverted(plans, &former.name);
-    let is_retired = former.retires && plans.to.get(&former.name).is_none();
-    let is_wanted = plans.to.packages().contains(package);
-    if is_undone || is_retired || is_wanted { Intent::Restore } else { Intent::Forget }
-}
-
 /// The packages of all services come back in one installation, because they may depend on each other.
 fn service_of_first(footprint: &Footprint, names: &[String]) -> Option<String> {
-    names.first().map(|name| footprint.removed[name].service.clone())
+    footprint.claims.get(&thing_of(names.first()?)).map(|claim| claim.service.clone())
 }
 
 /// Restores or forgets the packages that the accepted plan does not remove. Their units start only now, when the service
 /// that had their port has left.
 pub(super) async fn settle(cx: &mut Context<'_>, accepted: &Plans) -> Result<(), Setback> {
     let plan = &accepted.to;
-    let still_removed = plan.removed_packages();
-    for (name, package) in cx.ledger.footprint.removed.clone() {
-        if package.intent == Intent::Forget && !still_removed.contains(&name) {
-            let result = forget(cx, &name).await;
-            prerequisites::judge(cx, accepted, &package.service, result)?;
+    for claim in leaving(&cx.ledger.footprint, plan) {
+        if claim.fate() == Some(Release::Forget) {
+            let result = forget(cx, claim.name()).await;
+            prerequisites::judge(cx, accepted, &claim.service, result)?;
         }
     }
     let names = owed(&cx.ledger.footprint, plan);
@@ -261,33 +264,43 @@ pub(super) async fn settle(cx: &mut Context<'_>, accepted: &Plans) -> Result<(),
     Ok(())
 }
 
+/// Returns the claims of the packages that a plan does not remove.
+fn leaving(footprint: &Footprint, plan: &Services) -> Vec<Claim> {
+    let still_removed = plan.removed_packages();
+    footprint
+        .claims
+        .select(|claim| matches!(&claim.thing, Thing::RemovedPackage(name) if !still_removed.contains(name)))
+}
+
 /// Returns the removed packages that have to come back.
 pub(super) fn owed(footprint: &Footprint, plan: &Services) -> Vec<String> {
-    let still_removed = plan.removed_packages();
     let mut names = Vec::new();
-    for (name, package) in footprint.removed.iter().filter(|(name, _)| !still_removed.contains(*name)) {
-        let is_owed = match package.intent {
-            // Its update was not accepted, unless the plan only lacks the service.
-            Intent::Remove => !footprint.is_kept(&package.service, plan),
-            Intent::Restore => true,
-            Intent::Forget => false,
-        };
-        names.extend(is_owed.then(|| name.clone()));
+    for claim in leaving(footprint, plan) {
+        // No list has taken it out. So its update was not accepted, unless the plan only lacks the service.
+        let unrecorded =
+            if footprint.is_kept(&claim.service, plan) { Departure::ServiceDropped } else { Departure::Failed };
+        if release(&claim, claim.departure.unwrap_or(unrecorded)) == Release::Restore {
+            names.push(claim.name().to_owned());
+        }
     }
     names
 }
 
-async fn restore_units(cx: &mut Context<'_>, name: &str) -> Result<(), Unmet> {
-    let mut units = Vec::from_iter(cx.ledger.footprint.removed[name].units.clone());
-    units.sort_by_key(|(unit, _)| !is_trigger(unit));
-    for (unit, was) in units {
-        replaced::restore_unit(cx, &unit, &was).await?;
+async fn restore_units(cx: &mut Context<'_>, package: &str) -> Result<(), Unmet> {
+    let mut units = cx.ledger.footprint.claims.select(|claim| is_unit_of(claim, package));
+    units.sort_by_key(|claim| !is_trigger(claim.name()));
+    for claim in units {
+        replaced::restore_unit(cx, &claim).await?;
     }
-    forget(cx, name).await
+    forget(cx, package).await
 }
 
-async fn forget(cx: &mut Context<'_>, name: &str) -> Result<(), Unmet> {
-    cx.change_packages(PackageWork::DiscardCopy(name.to_owned())).await?;
-    cx.ledger.footprint.removed.remove(name);
+async fn forget(cx: &mut Context<'_>, package: &str) -> Result<(), Unmet> {
+    cx.change_packages(PackageWork::DiscardCopy(package.to_owned())).await?;
+    cx.ledger.footprint.claims.remove_if(|claim| claim.thing == thing_of(package) || is_unit_of(claim, package));
     Ok(())
+}
+
+fn is_unit_of(claim: &Claim, name: &str) -> bool {
+    matches!(&claim.thing, Thing::UnitOfRemoved { package, .. } if package == name)
 }

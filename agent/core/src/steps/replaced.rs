@@ -7,48 +7,85 @@ use std::collections::BTreeSet;
 
 use super::loading::Cut;
 use super::{Plans, packages, prerequisites};
+use crate::claims::{Before, Claim, Thing};
 use crate::context::Context;
-use crate::footprint::Displaced;
 use crate::services::is_same_unit;
 use crate::work::prerequisites::{Order, PackageWork, Removals};
 use crate::work::units::{UnitState, Verb, is_trigger};
-use crate::{Footprint, Halt, Service, Services, Setback, Unmet};
+use crate::{Footprint, Halt, Ledger, Service, Services, Setback, Unmet};
 
 /// Their units run on until the service starts, because no maintainer script can stop them.
 pub(super) fn note_packages(footprint: &mut Footprint, service: &str, removals: Removals) {
-    footprint.replacements.entry(service.to_owned()).or_default().removed.extend(removals.packages);
+    for package in removals.packages {
+        footprint.claims.add(Claim::new(service, Thing::ReplacedPackage(package), Before::Installed));
+    }
     for unit in &removals.units {
         note_unit(footprint, service, &unit.name, unit);
     }
 }
 
+/// Takes the new packages of an installation. They may have to leave when the replaced ones come back.
+pub(super) fn note_added(footprint: &mut Footprint, service: &str, added: BTreeSet<String>) {
+    if has_replaced(footprint, service) {
+        for package in added {
+            footprint.claims.add(Claim::new(service, Thing::ReplacingPackage(package), Before::Absent));
+        }
+    }
+}
+
 /// Keeps a package away that has left for a conflict, and whose entry in `removes` is deleted from the plan `former`.
-pub(super) fn forget_package(footprint: &mut Footprint, package: &str, former: &Services) {
+pub(super) fn forget_package(footprint: &mut Footprint, package: &String, former: &Services) {
     for service in former.managed() {
         let replaces = &service.prerequisites.replaces;
-        let Some(replacement) = footprint.replacements.get_mut(&service.name) else { continue };
-        if replaces.iter().any(|name| name == package) || !replacement.removed.remove(package) {
+        if replaces.contains(package) || !packages_of(footprint, &service.name).contains(package) {
             continue;
         }
-        if replacement.removed.is_empty() {
-            footprint.replacements.remove(&service.name);
-            if replaces.is_empty() {
-                footprint.displaced.retain(|_, unit| unit.service != service.name);
-            }
+        forget_packages(footprint, &service.name, std::slice::from_ref(package));
+        if replaces.is_empty() && !has_replaced(footprint, &service.name) {
+            footprint.claims.remove_if(|claim| claim.service == service.name && is_replacement(claim));
         }
+    }
+}
+
+/// Forgets replaced packages. The last one takes those along that have come instead.
+fn forget_packages(footprint: &mut Footprint, service: &str, packages: &[String]) {
+    for package in packages {
+        footprint.claims.remove(&Claim::new(service, Thing::ReplacedPackage(package.clone()), Before::Installed));
+    }
+    if !has_replaced(footprint, service) {
+        footprint
+            .claims
+            .remove_if(|claim| claim.service == service && matches!(claim.thing, Thing::ReplacingPackage(_)));
     }
 }
 
 fn note_unit(footprint: &mut Footprint, service: &str, name: &str, unit: &UnitState) {
     if unit.is_running || unit.is_enabled || !unit.triggers.is_empty() {
-        footprint.displaced.entry(name.to_owned()).or_insert(displaced(service, unit));
+        footprint.claims.get_or_add(Claim::new(service, Thing::DisplacedUnit(name.to_owned()), unit.as_before()));
     }
 }
 
-/// Returns the record of a unit that is about to give way.
-pub(super) fn displaced(service: &str, unit: &UnitState) -> Displaced {
-    let service = service.to_owned();
-    Displaced { service, was_running: unit.is_running, was_enabled: unit.is_enabled, is_stopped: false }
+fn is_replacement(claim: &Claim) -> bool {
+    matches!(claim.thing, Thing::ReplacedPackage(_) | Thing::ReplacingPackage(_) | Thing::DisplacedUnit(_))
+}
+
+/// Returns the packages that have given way to a service.
+fn packages_of(footprint: &Footprint, service: &str) -> BTreeSet<String> {
+    let claims = footprint.claims.iter().filter(|claim| claim.service == service);
+    let replaced = claims.filter(|claim| matches!(claim.thing, Thing::ReplacedPackage(_)));
+    replaced.map(|claim| claim.name().to_owned()).collect()
+}
+
+pub(crate) fn has_replaced(footprint: &Footprint, service: &str) -> bool {
+    !packages_of(footprint, service).is_empty()
+}
+
+/// Returns the units that have given way to a service, or are going to. Triggers come first.
+fn units_of(footprint: &Footprint, service: &str) -> Vec<Claim> {
+    let mut units =
+        footprint.claims.select(|claim| claim.service == service && matches!(claim.thing, Thing::DisplacedUnit(_)));
+    units.sort_by_key(|claim| !is_trigger(claim.name()));
+    units
 }
 
 /// Stops and disables what a service replaces. Fails if one of its `starting` units would stop any other.
@@ -77,8 +114,7 @@ pub(super) async fn make_way(
     for unit in &replaced {
         note_unit(&mut cx.ledger.footprint, name, &unit.id, unit);
     }
-    let mut units = still_in_the_way(&cx.ledger.footprint, name, plan);
-    units.sort_by_key(|name| !is_trigger(name));
+    let units = still_in_the_way(&cx.ledger.footprint, name, plan);
     for unit in show_unneeded(cx, plan, units).await? {
         stop(cx, name, unit).await?;
     }
@@ -102,155 +138,152 @@ async fn stop(cx: &mut Context<'_>, service: &str, unit: UnitState) -> Result<()
         let warning = format!("{} is disabled, because this service replaces it", unit.name);
         cx.account.warn_and_log(service, "packages", warning);
     }
-    cx.ledger.footprint.displaced.entry(unit.name).and_modify(|displaced| displaced.is_stopped = true);
+    if let Some(claim) = cx.ledger.footprint.claims.get_mut(&Thing::DisplacedUnit(unit.name)) {
+        claim.is_settled = true;
+    }
     Ok(())
 }
 
 /// Returns the units that still have to give way to a service.
 fn still_in_the_way(footprint: &Footprint, service: &str, plan: &Services) -> Vec<String> {
-    let waiting = footprint.displaced.iter().filter(|(_, unit)| unit.service == service && !unit.is_stopped);
-    waiting.map(|(name, _)| name.clone()).filter(|name| !footprint.needs_unit(name, plan)).collect()
+    let waiting = units_of(footprint, service).into_iter().filter(|claim| !claim.is_settled);
+    waiting.map(|claim| claim.name().to_owned()).filter(|name| !footprint.needs_unit(name, plan)).collect()
 }
 
 /// Brings back the packages and units that no service replaces any more. One failure keeps nothing else away.
 pub(super) async fn restore(cx: &mut Context<'_>, accepted: &Plans) -> Result<(), Setback> {
     let plan = &accepted.to;
     let footprint = &mut cx.ledger.footprint;
-    let mut services: BTreeSet<String> = footprint.replacements.keys().cloned().collect();
-    services.extend(footprint.displaced.values().map(|unit| unit.service.clone()));
     let mut owing = Vec::new();
-    for service in services {
-        let has_stopped = footprint.displaced.values().any(|unit| unit.service == service && unit.is_stopped);
-        // The next try would replace them again.
-        let is_retried = cx.memory.retry_pause.is_some() && !has_stopped;
-        let needs_packages = footprint.replacements.contains_key(&service);
-        if is_owed(footprint, &service, plan) && needs_packages && cx.ledger.way_back.may_restart(&service) {
+    for service in BTreeSet::from_iter(footprint.claims.select(is_replacement).into_iter().map(|claim| claim.service)) {
+        if !is_owed(footprint, &service, plan) {
+            bequeath(footprint, &service, plan);
+        } else if has_replaced(footprint, &service) && cx.ledger.way_back.may_restart(&service) {
             // They would remove the service's own package, and a node that is cut off cannot install that again.
             cx.account.problems.push(format!("the removal of {service} is not confirmed"));
-        } else if is_owed(footprint, &service, plan) && !is_retried {
+        } else if cx.memory.retry_pause.is_none() || units_of(footprint, &service).iter().any(|unit| unit.is_settled) {
+            // While a retry is due and no unit is stopped, nothing returns: the next try would replace it again.
             owing.push(service);
-        } else if !footprint.is_kept(&service, plan)
-            && let Some(heir) = heir_of(footprint, &service, plan)
-        {
-            bequeath(footprint, &service, &heir);
         }
     }
-
     for service in owing {
-        let order = order_of(&cx.ledger.footprint, &service, plan);
-        let replaced = cx.ledger.footprint.replacements.get(&service).map_or(0, |one| one.removed.len());
-        // Otherwise the units that come back would count as brought by that installation.
-        packages::complete(cx, accepted).await?;
-        if let Some(order) = order.clone() {
-            let result = restore_packages(cx, plan, &service, order).await;
-            prerequisites::judge(cx, accepted, &service, result)?;
-        }
-        // If some packages stay away, so do their units.
-        if let Some(order) = order.filter(|order| order.packages.len() < replaced) {
-            let result = restore_units_of(cx, &service, &order.packages).await;
-            prerequisites::judge(cx, accepted, &service, result)?;
-        } else {
-            let is_back = !cx.ledger.footprint.replacements.contains_key(&service);
-            restore_units(cx, &service, |_| true, is_back).await?;
-        }
+        restore_for(cx, accepted, &service).await?;
     }
     Ok(())
 }
 
-/// Whether what has given way to a service has to come back.
-pub(super) fn is_owed(footprint: &Footprint, service: &str, plan: &Services) -> bool {
-    let is_local = plan.get(service).is_some_and(|service| !service.is_managed());
-    !footprint.is_kept(service, plan) && !is_local && heir_of(footprint, service, plan).is_none()
+async fn restore_for(cx: &mut Context<'_>, accepted: &Plans, service: &str) -> Result<(), Setback> {
+    let plan = &accepted.to;
+    let replaced = packages_of(&cx.ledger.footprint, service);
+    let order = order_of(&cx.ledger.footprint, service, plan);
+    // Otherwise the units that come back would count as brought by that installation.
+    packages::complete(cx, accepted).await?;
+    if !replaced.is_empty() {
+        let result = restore_packages(cx, plan, service, order.clone()).await;
+        prerequisites::judge(cx, accepted, service, result)?;
+    }
+    if order.packages.len() < replaced.len() {
+        // Some packages stay away, and so do their units.
+        let result = restore_units_of(cx, service, &order.packages).await;
+        return prerequisites::judge(cx, accepted, service, result);
+    }
+    let is_back = !has_replaced(&cx.ledger.footprint, service);
+    Ok(restore_units(cx, units_of(&cx.ledger.footprint, service), is_back).await?)
 }
 
-/// Returns the order that brings back what has given way to a service, if any package has.
-fn order_of(footprint: &Footprint, service: &str, plan: &Services) -> Option<Order> {
-    let replacement = footprint.replacements.get(service)?;
+/// Whether what has given way to a service has to come back. An entry of `agent.toml` takes the place of the service.
+fn is_owed(footprint: &Footprint, service: &str, plan: &Services) -> bool {
+    let is_local = plan.get(service).is_some_and(|service| !service.is_managed());
+    let mut claims = footprint.claims.iter().filter(|claim| claim.service == service && is_replacement(claim));
+    !is_local && heir_of(footprint, service, plan).is_none() && claims.all(|claim| footprint.must_restore(claim, plan))
+}
+
+/// Returns the replaced packages that have to come back, and that no way back may need away.
+pub(super) fn owed(ledger: &Ledger, plan: &Services) -> Vec<String> {
+    let footprint = &ledger.footprint;
+    let mut claims = footprint.claims.select(|claim| matches!(claim.thing, Thing::ReplacedPackage(_)));
+    claims.retain(|claim| is_owed(footprint, &claim.service, plan) && !ledger.way_back.may_restart(&claim.service));
+    claims.iter().map(|claim| claim.name().to_owned()).collect()
+}
+
+/// Returns the order that brings back what has given way to a service, without the packages that the plan removes.
+fn order_of(footprint: &Footprint, service: &str, plan: &Services) -> Order {
     let fixed = plan.packages();
-    let packages = owed_packages(footprint, service, plan);
-    Some(Order { packages, removable: &replacement.added - &fixed, fixed, ..Order::default() })
+    let packages = Vec::from_iter(&packages_of(footprint, service) - &plan.removed_packages());
+    let added =
+        footprint.claims.select(|claim| claim.service == service && matches!(claim.thing, Thing::ReplacingPackage(_)));
+    let removable = added.iter().map(|claim| claim.name().to_owned()).filter(|name| !fixed.contains(name)).collect();
+    Order { packages, removable, fixed, ..Order::default() }
 }
 
 async fn restore_packages(cx: &mut Context<'_>, plan: &Services, service: &str, order: Order) -> Result<(), Unmet> {
     packages::begin_installation(cx, service).await?;
-    let result = cx.change_packages(PackageWork::Reinstall(order)).await;
-    let replacements = &mut cx.ledger.footprint.replacements;
-    if result.is_ok()
-        && let Some(mut rest) = replacements.remove(service)
-    {
-        rest.removed = &rest.removed & &plan.removed_packages();
-        if !rest.removed.is_empty() {
-            replacements.insert(service.to_owned(), rest);
-        }
+    let result = cx.change_packages(PackageWork::Reinstall(order.clone())).await;
+    if result.is_ok() {
+        forget_packages(&mut cx.ledger.footprint, service, &order.packages);
     }
     packages::end_installation(cx, plan, result).await
-}
-
-/// Returns the packages that have given way to a service, without those that the plan removes.
-fn owed_packages(footprint: &Footprint, service: &str, plan: &Services) -> Vec<String> {
-    let Some(replacement) = footprint.replacements.get(service) else { return Vec::new() };
-    replacement.removed.difference(&plan.removed_packages()).cloned().collect()
 }
 
 async fn restore_units_of(cx: &mut Context<'_>, service: &str, packages: &[String]) -> Result<(), Unmet> {
     for package in packages {
         let units = cx.units_of_package(package).await?;
-        let is_back = cx.ledger.footprint.replacements.get(service).is_none_or(|rest| !rest.removed.contains(package));
-        restore_units(cx, service, |name| units.iter().any(|unit| unit.name == name), is_back).await?;
+        let mut claims = units_of(&cx.ledger.footprint, service);
+        claims.retain(|claim| units.iter().any(|unit| unit.name == claim.name()));
+        let is_back = !packages_of(&cx.ledger.footprint, service).contains(package);
+        restore_units(cx, claims, is_back).await?;
     }
     Ok(())
 }
 
-/// The records stay unless the units' package `is_back`.
-async fn restore_units(
-    cx: &mut Context<'_>,
-    service: &str,
-    selects: impl Fn(&str) -> bool,
-    is_back: bool,
-) -> Result<(), Halt> {
-    let mut units = Vec::from_iter(cx.ledger.footprint.displaced.clone());
-    units.retain(|(name, unit)| unit.service == service && selects(name));
-    units.sort_by_key(|(name, _)| !is_trigger(name));
-    for (name, unit) in units {
-        restore_unit(cx, &name, &unit).await?;
+/// The claims stay unless the units' package `is_back`.
+async fn restore_units(cx: &mut Context<'_>, claims: Vec<Claim>, is_back: bool) -> Result<(), Halt> {
+    for claim in claims {
+        restore_unit(cx, &claim).await?;
         if is_back {
-            cx.ledger.footprint.displaced.remove(&name);
+            cx.ledger.footprint.claims.remove(&claim);
         }
     }
     Ok(())
 }
 
 /// Enables and starts a unit, as far as it was enabled and running.
-pub(super) async fn restore_unit(cx: &mut Context<'_>, name: &str, unit: &Displaced) -> Result<(), Halt> {
-    tracing::info!(service = unit.service, unit = name, "restoring a unit that had given way to the service");
-    if unit.was_enabled {
-        cx.change_unit(Verb::Enable, name).await?;
+pub(super) async fn restore_unit(cx: &mut Context<'_>, claim: &Claim) -> Result<(), Halt> {
+    tracing::info!(service = claim.service, unit = claim.name(), "restoring a unit that had given way to the service");
+    if claim.was_enabled() {
+        cx.change_unit(Verb::Enable, claim.name()).await?;
     }
-    if unit.was_running {
-        cx.change_unit(Verb::Start, name).await?;
+    if claim.was_running() {
+        cx.change_unit(Verb::Start, claim.name()).await?;
     }
     Ok(())
 }
 
 /// Returns a service that replaces or removes what one has replaced: that one itself, or another after a rename.
 fn heir_of(footprint: &Footprint, gone: &str, plan: &Services) -> Option<String> {
-    let mut replaced: Vec<&String> =
-        footprint.replacements.get(gone).into_iter().flat_map(|one| &one.removed).collect();
-    let remover = plan.managed().find(|one| one.prerequisites.removes.iter().any(|name| replaced.contains(&name)));
-    let remover = remover.filter(|_| owed_packages(footprint, gone, plan).is_empty());
-    replaced.extend(footprint.displaced.iter().filter(|(_, unit)| unit.service == gone).map(|(name, _)| name));
-    let is_replaced = |name: &String| replaced.iter().any(|other| is_same_unit(name, other));
-    let heir = plan.running().find(|service| service.prerequisites.replaces.iter().any(is_replaced)).or(remover)?;
-    Some(heir.name.clone())
+    let packages = packages_of(footprint, gone);
+    let mut replaced = Vec::from_iter(packages.clone());
+    replaced.extend(units_of(footprint, gone).iter().map(|claim| claim.name().to_owned()));
+    for service in plan.running() {
+        if service.prerequisites.replaces.iter().any(|name| replaced.iter().any(|other| is_same_unit(name, other))) {
+            return Some(service.name.clone());
+        }
+    }
+    if !packages.is_subset(&plan.removed_packages()) {
+        return None;
+    }
+    let remover = plan.managed().find(|one| one.prerequisites.removes.iter().any(|name| packages.contains(name)))?;
+    Some(remover.name.clone())
 }
 
-fn bequeath(footprint: &mut Footprint, gone: &str, heir: &str) {
-    if let Some(replacement) = footprint.replacements.remove(gone) {
-        let inherited = footprint.replacements.entry(heir.to_owned()).or_default();
-        inherited.removed.extend(replacement.removed);
-        inherited.added.extend(replacement.added);
+/// Passes the claims of a service to its heir, unless the machine has kept that service.
+fn bequeath(footprint: &mut Footprint, gone: &str, plan: &Services) {
+    let Some(heir) = heir_of(footprint, gone, plan) else { return };
+    if heir == gone || footprint.is_kept(gone, plan) {
+        return;
     }
-    for unit in footprint.displaced.values_mut().filter(|unit| unit.service == gone) {
-        heir.clone_into(&mut unit.service);
+    for claim in footprint.claims.select(|claim| claim.service == gone && is_replacement(claim)) {
+        footprint.claims.remove(&claim);
+        footprint.claims.add(Claim { service: heir.clone(), ..claim });
     }
 }

@@ -6,10 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Plans, prerequisites};
+use crate::claims::{Before, Claim, Thing};
 use crate::context::Context;
-use crate::footprint::Source;
 use crate::work::prerequisites::{SourceFile, SourceWork};
-use crate::{MachinePath, Setback, Unmet};
+use crate::{Footprint, MachinePath, Setback, Unmet};
 
 /// Gives the machine the sources of the desired plan. Returns the services whose sources have changed.
 pub(super) async fn place(cx: &mut Context<'_>, plans: &Plans) -> Result<BTreeSet<String>, Setback> {
@@ -27,10 +27,10 @@ pub(super) async fn place(cx: &mut Context<'_>, plans: &Plans) -> Result<BTreeSe
         }
     }
 
-    for (path, source) in cx.ledger.footprint.sources.clone() {
-        if !wanted.contains_key(&path) && !cx.ledger.footprint.is_kept(&source.service, &plans.to) {
-            let result = remove(cx, path, source.sha256).await;
-            prerequisites::judge(cx, plans, &source.service, result)?;
+    for claim in cx.ledger.footprint.claims.select(is_source) {
+        if !wanted.contains_key(claim.name()) && cx.ledger.footprint.must_restore(&claim, &plans.to) {
+            let result = remove(cx, &claim).await;
+            prerequisites::judge(cx, plans, &claim.service, result)?;
         }
     }
     for (service, file) in wanted.into_values() {
@@ -48,25 +48,53 @@ async fn write(
     renewed: &mut BTreeSet<String>,
 ) -> Result<(), Unmet> {
     let SourceFile { path, data, sha256, exists } = file;
-    let written = cx.ledger.footprint.sources.get(&path).map(|known| known.sha256.clone());
+    let written = written_at(&cx.ledger.footprint, &path);
     if !exists || written.as_ref() != Some(&sha256) {
-        match written {
-            Some(written) => cx.change_sources(SourceWork::SaveEdit(path.clone(), written)).await?,
-            None => cx.change_sources(SourceWork::SaveFormer(path.clone())).await?,
+        if let Some(written) = written {
+            cx.change_sources(SourceWork::SaveEdit(path.clone(), written)).await?;
+        } else {
+            cx.change_sources(SourceWork::SaveFormer(path.clone())).await?;
+            // A crash must not make our own file count as a former one.
+            claim(&mut cx.ledger.footprint, service, path.clone(), String::new());
         }
-        // A crash must not make our own file count as a former one.
-        let begun = Source { service: service.to_owned(), sha256: String::new() };
-        cx.ledger.footprint.sources.entry(path.clone()).or_insert(begun);
         cx.change_sources(SourceWork::Write(path.clone(), data)).await?;
         renewed.insert(service.to_owned());
     }
-    cx.ledger.footprint.sources.insert(path, Source { service: service.to_owned(), sha256 });
+    claim(&mut cx.ledger.footprint, service, path, sha256);
     Ok(())
 }
 
-async fn remove(cx: &mut Context<'_>, path: MachinePath, sha256: String) -> Result<(), Unmet> {
+fn claim(footprint: &mut Footprint, service: &str, path: MachinePath, sha256: String) {
+    let claim = Claim::new(service, Thing::Source { path, sha256 }, Before::Saved);
+    let known = footprint.claims.iter_mut().find(|known| is_source(known) && known.name() == claim.name());
+    match known {
+        Some(known) => *known = claim,
+        None => footprint.claims.add(claim),
+    }
+}
+
+async fn remove(cx: &mut Context<'_>, claim: &Claim) -> Result<(), Unmet> {
+    let Thing::Source { path, sha256 } = claim.thing.clone() else { return Ok(()) };
     cx.change_sources(SourceWork::SaveEdit(path.clone(), sha256)).await?;
     cx.change_sources(SourceWork::PutBack(path.clone())).await?;
-    cx.ledger.footprint.sources.remove(&path);
+    cx.ledger.footprint.claims.remove(claim);
     cx.change_sources(SourceWork::ForgetFormer(path)).await
+}
+
+/// Returns the digest of the source that the agent has written at a path.
+fn written_at(footprint: &Footprint, at: &MachinePath) -> Option<String> {
+    footprint.claims.iter().find_map(|claim| match &claim.thing {
+        Thing::Source { path, sha256 } if path == at => Some(sha256.clone()),
+        _ => None,
+    })
+}
+
+/// Returns the paths of the sources that the agent has written, for one service or for all.
+pub(super) fn paths(footprint: &Footprint, service: Option<&str>) -> Vec<MachinePath> {
+    let sources = footprint.claims.select(|claim| is_source(claim) && service.is_none_or(|one| one == claim.service));
+    sources.iter().map(|claim| MachinePath::new(claim.name())).collect()
+}
+
+fn is_source(claim: &Claim) -> bool {
+    matches!(claim.thing, Thing::Source { .. })
 }

@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ec_wire::name_lists::many_names;
 
 use super::{Change, Plans};
+use crate::claims::Thing;
 use crate::context::Context;
 use crate::services::is_same_unit;
 use crate::work::files::Takeover;
@@ -58,8 +59,9 @@ fn is_first_installation(cx: &Context<'_>, plans: &Plans, service: &str) -> bool
 /// Whether the agent has started the unit for a service, or has installed its package.
 fn is_of_agent(cx: &Context<'_>, unit: &str) -> bool {
     let footprint = &cx.ledger.footprint;
-    let started = footprint.units.iter().filter(|(_, claimed)| !claimed.was_running).map(|(name, _)| name);
-    started.chain(footprint.brought.values().flatten()).any(|known| is_same_unit(known, unit))
+    let was_started =
+        footprint.claims.units().iter().any(|claim| !claim.was_running() && is_same_unit(claim.name(), unit));
+    was_started || footprint.brought.values().flatten().any(|brought| is_same_unit(brought, unit))
 }
 
 fn serves(unit: &UnitState) -> bool {
@@ -85,7 +87,7 @@ pub(super) fn warn(
     // The units of a package that the agent has just installed are disabled too.
     let had_disabled = takeovers.get(service).is_some_and(|takeover| takeover.starts_disabled_unit);
     let mut warnings = Vec::new();
-    for unit in units.iter().filter(|unit| !cx.ledger.footprint.units.contains_key(&unit.name)) {
+    for unit in units.iter().filter(|unit| !cx.ledger.footprint.claims.has(&Thing::Unit(unit.name.clone()))) {
         if unit.is_running && !added.is_empty() {
             warnings.push(format!(
                 "{} ran here before, and now has the repository's {}",
@@ -115,7 +117,9 @@ fn may_be_in_effect(cx: &Context<'_>, change: &Change<'_>, service: &Service) ->
     let name = &service.name;
     let has_set_up = cx.account.has_run(name, "setup");
     let has_other_files = !service.paths.is_empty() || change.compared.with_guests.contains(name);
-    let has_other_causes = has_set_up || has_other_files || cx.ledger.footprint.memberships.contains_key(name);
+    let mut claims = cx.ledger.footprint.claims.iter();
+    let has_joined = claims.any(|claim| claim.service == *name && matches!(claim.thing, Thing::Membership { .. }));
+    let has_other_causes = has_set_up || has_other_files || has_joined;
     let is_redeclared = change.plans.from.runs(name) && change.difference.redeclared.contains(name);
     service.only_restarts() && !has_other_causes && !is_redeclared && !cx.ledger.unverified.contains_key(name)
 }

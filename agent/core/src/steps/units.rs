@@ -7,15 +7,13 @@
 use std::collections::BTreeMap;
 
 use super::{Change, Takeovers, addresses, takeover};
+use crate::claims::{Before, Claim, Departure, Release, Thing, release};
 use crate::context::Context;
-use crate::footprint::ClaimedUnit;
 use crate::halt::despite_obstacle;
 use crate::services::is_same_unit;
 use crate::transition::{Course, Transition};
 use crate::work::units::{AffectedUnits, FirewallWork, UnitState, Verb, is_trigger};
-use crate::{Halt, Service, Services};
-
-type Leaving = BTreeMap<String, ClaimedUnit>;
+use crate::{Footprint, Halt, Service, Services};
 
 /// The units of a service that need more than a reload.
 #[derive(Default)]
@@ -49,10 +47,15 @@ pub(super) async fn claim(
             starts.upgraded.push(unit.name.clone());
         }
         let was_running = unit.is_running || unit.is_masked;
-        if !cx.ledger.footprint.units.contains_key(&unit.name) {
+        let thing = Thing::Unit(unit.name.clone());
+        if !cx.ledger.footprint.claims.has(&thing) {
             keep_rules(cx, &unit.name, FirewallWork::Save).await?;
-            let claimed = ClaimedUnit { service: service.name.clone(), was_running, ..ClaimedUnit::default() };
-            cx.ledger.footprint.units.insert(unit.name.clone(), claimed);
+            // It counts as enabled until the agent finds that it has to enable it.
+            cx.ledger.footprint.claims.add(Claim::new(
+                &service.name,
+                thing,
+                Before::Unit { was_running, was_enabled: true },
+            ));
         }
         if !was_running && is_new(cx, &unit.name) {
             starts.first.push(unit);
@@ -63,7 +66,7 @@ pub(super) async fn claim(
 
 /// Whether no first installation with this unit was accepted.
 fn is_new(cx: &Context<'_>, unit: &str) -> bool {
-    cx.ledger.footprint.units.get(unit).is_none_or(|claimed| !claimed.is_settled)
+    cx.ledger.footprint.claims.get(&Thing::Unit(unit.to_owned())).is_none_or(|claim| !claim.is_settled)
 }
 
 /// A generator can make a unit of any file, so no path says whether systemd has to read it.
@@ -85,32 +88,56 @@ pub(super) async fn stop_leaving(cx: &mut Context<'_>, change: &Change<'_>) -> R
     if !cx.memory.settings.is_managed {
         return Ok(());
     }
-    let plan = change.plan();
-    let stopping = &change.difference.stopping;
     let footprint = &mut cx.ledger.footprint;
-    footprint.settled.retain(|service| !stopping.contains(service));
-    let mut leaving = footprint.units.clone();
-    leaving.retain(|name, unit| {
-        let is_taken_back = stopping.contains(&unit.service) || (!unit.is_settled && plan.get(&unit.service).is_some());
-        is_taken_back && !footprint.needs_unit(name, plan)
-    });
-
-    // A retired service ends even if it ran before the agent came.
-    let mut retired = BTreeMap::new();
-    for service in plan.services().iter().filter(|service| is_retired(cx, change, &service.name)) {
-        retired.extend(cx.ledger.footprint.units_of(service).into_iter().map(|unit| (unit, service.name.clone())));
-    }
-    if !retired.is_empty() {
-        let units = cx.show_units(&Vec::from_iter(retired.keys().cloned())).await?;
-        let is_free = |name: &String| !cx.ledger.footprint.needs_unit(name, plan);
-        for unit in units.into_iter().filter(|unit| is_free(&unit.name)) {
-            let service = retired[&unit.name].clone();
-            let ending = ClaimedUnit { service, was_running: false, enables: true, is_settled: true };
-            leaving.extend(unit.triggers.into_iter().filter(is_free).map(|trigger| (trigger, ending.clone())));
-            leaving.insert(unit.name, ending);
+    footprint.settled.retain(|service| !change.difference.stopping.contains(service));
+    let mut leaving = BTreeMap::new();
+    for claim in footprint.claims.units() {
+        let is_needed = cx.ledger.footprint.needs_unit(claim.name(), change.plan());
+        if !is_needed && release(&claim, departure(cx, change, &claim)) == Release::Restore {
+            leaving.insert(claim.name().to_owned(), claim);
         }
     }
-    take_back(cx, change, leaving).await
+    leaving.extend(of_retired(cx, change).await?.into_iter().map(|claim| (claim.name().to_owned(), claim)));
+    take_back(cx, change, leaving.into_values().collect()).await
+}
+
+/// Says why no service has a unit any more.
+fn departure(cx: &Context<'_>, change: &Change<'_>, claim: &Claim) -> Departure {
+    let is_declared = change.plan().get(&claim.service).is_some();
+    if is_retired(cx, change, &claim.service) {
+        Departure::Retired
+    } else if change.difference.stopping.contains(&claim.service) && change.course() != Course::Rollback {
+        Departure::Reverted
+    } else if change.difference.stopping.contains(&claim.service) || (is_declared && !claim.is_settled) {
+        Departure::Failed
+    } else if is_declared {
+        Departure::KeyDropped
+    } else {
+        Departure::ServiceDropped
+    }
+}
+
+/// A retired service ends even if it ran before the agent came. So its units and their triggers count as the agent's.
+async fn of_retired(cx: &mut Context<'_>, change: &Change<'_>) -> Result<Vec<Claim>, Halt> {
+    let plan = change.plan();
+    let mut services = BTreeMap::new();
+    for service in plan.services().iter().filter(|service| is_retired(cx, change, &service.name)) {
+        services.extend(cx.ledger.footprint.units_of(service).into_iter().map(|unit| (unit, &service.name)));
+    }
+    if services.is_empty() {
+        return Ok(Vec::new());
+    }
+    let units = cx.show_units(&Vec::from_iter(services.keys().cloned())).await?;
+    let footprint = &cx.ledger.footprint;
+    let mut claims = Vec::new();
+    for unit in units.into_iter().filter(|unit| !footprint.needs_unit(&unit.name, plan)) {
+        let service = services[&unit.name];
+        for name in unit.triggers.into_iter().filter(|name| !footprint.needs_unit(name, plan)).chain([unit.name]) {
+            let before = Before::Unit { was_running: false, was_enabled: false };
+            claims.push(Claim { is_settled: true, ..Claim::new(service, Thing::Unit(name), before) });
+        }
+    }
+    Ok(claims)
 }
 
 /// Records the retired services that have a program, and no unit for the agent to stop.
@@ -142,26 +169,26 @@ pub(super) fn is_retired(cx: &Context<'_>, change: &Change<'_>, service: &str) -
         && cx.ledger.footprint.retired.iter().any(|one| one == service)
 }
 
-async fn take_back(cx: &mut Context<'_>, change: &Change<'_>, leaving: Leaving) -> Result<(), Halt> {
-    let given_back = leaving.iter().filter(|(_, unit)| unit.was_running);
-    cx.ledger.footprint.given_back.extend(given_back.map(|(name, _)| name.clone()));
-    let serving = leaving.values().filter(|unit| unit.is_settled && !unit.was_running);
-    addresses::hand_over(cx, change, serving.map(|unit| unit.service.clone()).collect()).await?;
+async fn take_back(cx: &mut Context<'_>, change: &Change<'_>, mut leaving: Vec<Claim>) -> Result<(), Halt> {
+    let given_back = leaving.iter().filter(|claim| claim.was_running());
+    cx.ledger.footprint.given_back.extend(given_back.map(|claim| claim.name().to_owned()));
+    let serving = leaving.iter().filter(|claim| claim.is_settled && !claim.was_running());
+    addresses::hand_over(cx, change, serving.map(|claim| claim.service.clone()).collect()).await?;
 
-    let mut leaving = Vec::from_iter(leaving);
-    leaving.sort_by_key(|(name, _)| !is_trigger(name));
-    for (name, ClaimedUnit { service, was_running, enables, .. }) in leaving {
-        tracing::info!(service, unit = name, "the unit leaves with its service");
-        keep_rules(cx, &name, FirewallWork::SaveOthers).await?;
-        if !was_running {
-            cx.change_unit(Verb::Stop, &name).await?;
-            cx.account.note_verb(&service, ec_wire::actions::Verb::Stop);
+    leaving.sort_by_key(|claim| !is_trigger(claim.name()));
+    for claim in leaving {
+        let unit = claim.name();
+        tracing::info!(service = claim.service, unit, "the unit leaves with its service");
+        keep_rules(cx, unit, FirewallWork::SaveOthers).await?;
+        if !claim.was_running() {
+            cx.change_unit(Verb::Stop, unit).await?;
+            cx.account.note_verb(&claim.service, ec_wire::actions::Verb::Stop);
         }
-        if enables {
-            cx.change_unit(Verb::Disable, &name).await?;
+        if !claim.was_enabled() {
+            cx.change_unit(Verb::Disable, unit).await?;
         }
-        keep_rules(cx, &name, FirewallWork::Restore).await?;
-        cx.ledger.footprint.units.remove(&name);
+        keep_rules(cx, unit, FirewallWork::Restore).await?;
+        cx.ledger.footprint.claims.remove_if(|known| known.thing == claim.thing);
     }
     Ok(())
 }
@@ -183,7 +210,7 @@ pub(super) async fn warn_of_given_back(cx: &mut Context<'_>, transition: &Transi
 /// Forgets the units that were given back to the machine, once they work or a service has them again.
 pub(super) async fn review_given_back(cx: &mut Context<'_>) -> Result<(), Halt> {
     for unit in cx.ledger.footprint.given_back.clone() {
-        if !cx.has_failed(&unit).await? || cx.ledger.footprint.units.contains_key(&unit) {
+        if !cx.has_failed(&unit).await? || cx.ledger.footprint.claims.has(&Thing::Unit(unit.clone())) {
             cx.ledger.footprint.given_back.remove(&unit);
         }
     }
@@ -208,17 +235,9 @@ pub(super) async fn enable(cx: &mut Context<'_>, plan: &Services) -> Result<(), 
     if !footprint.is_active {
         return Ok(());
     }
-    for (name, mut unit) in std::mem::take(&mut footprint.units) {
-        let users = footprint.users_of(&name, plan);
-        let Some(first) = users.first() else { continue };
-        // After a rename, a unit belongs to the new service.
-        if !users.contains(&unit.service) {
-            unit.service.clone_from(first);
-        }
-        footprint.units.insert(name, unit);
-    }
-    let mut new: Vec<String> =
-        footprint.units.iter().filter(|(_, unit)| !unit.is_settled).map(|(name, _)| name.clone()).collect();
+    follow_plan(footprint, plan);
+    let unsettled = footprint.claims.units().into_iter().filter(|claim| !claim.is_settled);
+    let mut new: Vec<String> = unsettled.map(|claim| claim.name().to_owned()).collect();
     // A socket cannot start after its service.
     new.sort_by_key(|name| !name.ends_with(".socket"));
     if new.is_empty() {
@@ -232,22 +251,40 @@ pub(super) async fn enable(cx: &mut Context<'_>, plan: &Services) -> Result<(), 
     let mut enabling = Vec::new();
     for unit in units {
         let was_brought = footprint.brought.values().flatten().any(|brought| is_same_unit(brought, &unit.name));
-        let Some(claimed) = footprint.units.get_mut(&unit.name) else { continue };
-        claimed.enables |= (was_brought && unit.is_disabled) || unit.needs_enabling;
-        claimed.is_settled = !claimed.enables;
-        if claimed.enables {
+        let Some(claim) = footprint.claims.get_mut(&Thing::Unit(unit.name.clone())) else { continue };
+        if (was_brought && unit.is_disabled) || unit.needs_enabling {
+            claim.before = Before::Unit { was_running: claim.was_running(), was_enabled: false };
+        }
+        claim.is_settled = claim.was_enabled();
+        if !claim.is_settled {
             // An earlier agent has started it, and the machine may have rebooted before the unit was enabled.
-            let starts = !unit.is_running && !claimed.was_running && !cx.memory.switched.contains_key(&claimed.service);
-            enabling.push((unit.name, starts.then(|| claimed.service.clone())));
+            let starts = !unit.is_running && !claim.was_running() && !cx.memory.switched.contains_key(&claim.service);
+            enabling.push((claim.clone(), starts));
         }
     }
-    for (name, starting_service) in enabling {
-        if let Some(service) = starting_service {
-            cx.change_unit(Verb::Start, &name).await?;
-            cx.memory.switched.insert(service, cx.seen.now.instant);
+    for (claim, starts) in enabling {
+        if starts {
+            cx.change_unit(Verb::Start, claim.name()).await?;
+            cx.memory.switched.insert(claim.service.clone(), cx.seen.now.instant);
         }
-        let is_done = cx.change_unit(Verb::Enable, &name).await?;
-        cx.ledger.footprint.units.entry(name).and_modify(|claimed| claimed.is_settled = is_done);
+        let is_done = cx.change_unit(Verb::Enable, claim.name()).await?;
+        cx.ledger.footprint.claims.get_or_add(claim).is_settled = is_done;
     }
     Ok(())
+}
+
+/// Forgets the units that no service has. After a rename, a unit belongs to the new service.
+fn follow_plan(footprint: &mut Footprint, plan: &Services) {
+    for claim in footprint.claims.units() {
+        let users = footprint.users_of(claim.name(), plan);
+        match users.first() {
+            Some(first) if !users.contains(&claim.service) => {
+                footprint.claims.get_or_add(claim).service.clone_from(first)
+            }
+            None if release(&claim, footprint.departure(&claim.service, plan)) != Release::Keep => {
+                footprint.claims.remove(&claim)
+            }
+            _ => {}
+        }
+    }
 }

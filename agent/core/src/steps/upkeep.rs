@@ -52,16 +52,13 @@ fn expected(cx: &Context<'_>, plan: &Services) -> Expected {
     for units in abandoned.values_mut() {
         units.retain(|unit| !footprint.needs_unit(unit, plan));
     }
-    let is_owed = |service| replaced::is_owed(footprint, service, plan) && !cx.ledger.way_back.may_restart(service);
-    let owed = footprint.replacements.iter().filter(|(service, _)| is_owed(service));
-    let replaced = owed.flat_map(|(_, replacement)| replacement.removed.clone());
     let packages = plan.running().flat_map(|service| &service.packages);
     Expected {
         is_managed: true,
         maintenance: plan.maintenance.clone(),
         versions: packages.filter(|entry| entry.contains('=')).cloned().collect(),
         unwanted: plan.removed_packages(),
-        owed: replaced.chain(removed::owed(footprint, plan)).collect(),
+        owed: replaced::owed(cx.ledger, plan).into_iter().chain(removed::owed(footprint, plan)).collect(),
         broken: footprint.broken.clone(),
         failing_sources: cx.memory.failing_sources.clone(),
         abandoned,
