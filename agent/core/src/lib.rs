@@ -63,4 +63,4 @@ pub use services::{InstallEntry, OwnKeys, RecipeProperties, Service, ServiceReci
 pub use time::Now;
 pub use transition::{Reverted, ServiceRevert};
 pub use way_back::{GRACE, WayBack};
-pub use work::{Driver, Machine};
+pub use work::{Host, Machine};

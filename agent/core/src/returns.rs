@@ -16,7 +16,7 @@ use crate::refusal::blame;
 use crate::revisions::revision_in;
 use crate::ties::Split;
 use crate::work::files::Compared;
-use crate::{Entry, Failure, Heads, NodeRevisions};
+use crate::{Entry, Failure, Heads, NodeRevisions, Services};
 
 /// What a node says of a return that has restored its files.
 const WENT_BACK: &str = "this node went back by itself";
@@ -47,10 +47,11 @@ pub(crate) struct Return {
 }
 
 impl Return {
-    /// `allows_partial`: the servers have said that this node takes partial updates.
+    /// `allows_partial`: the servers have said that this node takes partial updates. `plan` is the accepted one.
     pub(crate) fn new(
         entry: Entry,
         accepted: &NodeRevisions,
+        plan: &Services,
         failure: Failure,
         rejects: Option<Target>,
         allows_partial: bool,
@@ -66,9 +67,10 @@ impl Return {
         let is_partial = allows_partial || entry.partial.is_some() || !accepted.is_whole();
         let partial = if !is_partial {
             None
-        } else if moves_tree {
-            // Later updates may have changed readers of the working copy, so no service may claim later revisions.
+        } else if moves_tree && is_newest {
             Some(before)
+        } else if moves_tree {
+            Some(without_update_and_tree(accepted, &entry, plan))
         } else {
             Some(without_update(accepted, &entry))
         };
@@ -165,18 +167,35 @@ fn is_earlier(heads: &Heads, other: &Heads) -> bool {
     !heads.is_empty() && heads.iter().all(|(repo, head)| head.revision <= revision_in(other, repo))
 }
 
+/// Returns the accepted plan without an update that later ones have followed. Their services keep what they have got, except
+/// those that read the working copy.
+fn without_update_and_tree(accepted: &NodeRevisions, entry: &Entry, plan: &Services) -> NodeRevisions {
+    let mut revisions = without_update(accepted, entry);
+    let former = entry.before().tree().clone();
+    let cause = entry.services.first().map_or(WORKING_COPY, String::as_str);
+    let readers = plan.services().iter().filter(|service| !service.paths.is_empty());
+    for name in readers.map(|reader| reader.name.as_str()).chain([WORKING_COPY]) {
+        // A service that was never installed reads nothing.
+        if revisions.of(name).is_empty() {
+            continue;
+        }
+        let waiting = HeldService { behind: Some(cause.to_owned()), ..HeldService::default() };
+        let held = if name == cause { went_back(name, Heads::new()) } else { waiting };
+        revisions.held.entry(name.to_owned()).or_insert(held).runs.clone_from(&former);
+    }
+    revisions
+}
+
 /// Returns the accepted plan, with the services of an entry at their former revisions.
 fn without_update(accepted: &NodeRevisions, entry: &Entry) -> NodeRevisions {
     let before = entry.before();
     let mut revisions = accepted.clone();
     for name in &entry.services {
-        let held = HeldService {
-            runs: before.of(name).clone(),
-            behind: None,
-            failure: Some(blame(name, FailureCause::WentBack)),
-            reason: WENT_BACK.to_owned(),
-        };
-        revisions.held.insert(name.clone(), held);
+        revisions.held.insert(name.clone(), went_back(name, before.of(name).clone()));
     }
     revisions
+}
+
+fn went_back(name: &str, runs: Heads) -> HeldService {
+    HeldService { runs, behind: None, failure: Some(blame(name, FailureCause::WentBack)), reason: WENT_BACK.to_owned() }
 }

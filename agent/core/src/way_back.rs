@@ -263,6 +263,7 @@ mod tests {
     use ec_wire::report::HeldService;
 
     use super::*;
+    use crate::Services;
     use crate::revisions::heads;
     use crate::work::files::Compared;
 
@@ -326,7 +327,7 @@ mod tests {
         let newest = unconfirmed(Some(1), now.instant);
         let entry = WayBack::default().offer(&whole(7), &whole(5), &forked(), &newest, now).unwrap();
         let failure = crate::Failure::default();
-        assert_eq!(Return::new(entry, &whole(5), failure, None, false).revisions(), whole(7));
+        assert_eq!(Return::new(entry, &whole(5), &Services::default(), failure, None, false).revisions(), whole(7));
     }
 
     #[test]
@@ -336,7 +337,7 @@ mod tests {
         let mut entry = WayBack::default().offer(&whole(4), &whole(5), &BTreeSet::new(), &newest, now).unwrap();
         entry.services.push("web".into());
         // After a later update, only the services go back.
-        let mut returning = Return::new(entry, &whole(6), crate::Failure::default(), None, true);
+        let mut returning = Return::new(entry, &whole(6), &Services::default(), crate::Failure::default(), None, true);
         returning.note_compared(&Compared { problem: Some("no journal".into()), ..Compared::default() });
         returning.note_compared(&Compared::default());
         assert_eq!(returning.revisions().held["web"].reason, "this node could not restore its installed files");

@@ -57,7 +57,7 @@ impl<S> RealMachine<'_, S> {
 }
 
 #[async_trait(?Send)]
-impl<S> agent_core::Driver for RealMachine<'_, S> {
+impl<S> agent_core::Host for RealMachine<'_, S> {
     fn store(&mut self, ledger: &mut Ledger) -> Result<(), Halt> {
         Ok(store_and_report(ledger, self.files, &self.effects.reporter)?)
     }

@@ -229,7 +229,8 @@ impl<'a> Attempt<'a> {
     fn begin_return(&mut self, entry: Entry, failure: Failure, rejects: Option<Target>) {
         tracing::warn!(why = failure.message, "rolling back to an earlier state");
         let allows_partial = self.agenda.pursuit.as_ref().is_some_and(Pursuit::allows_partial);
-        let returning = Return::new(entry, &self.cx.ledger.accepted(), failure, rejects, allows_partial);
+        let returning =
+            Return::new(entry, &self.cx.ledger.accepted(), &self.cx.memory.plan, failure, rejects, allows_partial);
         self.cx.ledger.way_back.begin_return(returning);
     }
 

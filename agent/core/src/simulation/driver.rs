@@ -22,8 +22,8 @@ use crate::work::downloads::{self, Provided};
 use crate::work::files::{Compared, Comparison, FileWork, OwnFile, OwnSearch, Removal, Share};
 use crate::work::node::NodeWork;
 use crate::work::prerequisites::{
-    AccountWork, Brought, InstalledVersion, LackingPackage, Order, PackageWork, Removals, Represented, SourceFile,
-    SourceWork,
+    AccountWork, Brought, InstalledVersion, LackingPackage, Obstacle, Order, PackageWork, Removals, Represented,
+    SourceFile, SourceWork,
 };
 use crate::work::units::{AffectedUnits, FirewallWork, UnitState, Verb};
 use crate::{
@@ -64,7 +64,7 @@ impl Driver<'_> {
 }
 
 #[async_trait(?Send)]
-impl crate::Driver for Driver<'_> {
+impl crate::Host for Driver<'_> {
     fn store(&mut self, ledger: &mut Ledger) -> Result<(), Halt> {
         *self.report = ledger.take_report().or(self.report.take());
         Ok(())
@@ -238,6 +238,9 @@ impl crate::Machine for Driver<'_> {
     }
 
     async fn change_packages(&mut self, work: PackageWork) -> Result<(), Unmet> {
+        if matches!(work, PackageWork::Complete) && self.machine.is_beyond_repair {
+            return Err(Obstacle::refused("a script of a package fails").into());
+        }
         self.machine.change_packages(work);
         Ok(())
     }
@@ -277,6 +280,9 @@ impl crate::Machine for Driver<'_> {
     }
 
     async fn simulate_removal(&mut self, order: Order) -> Result<BTreeSet<String>, Unmet> {
+        if let Some(needed) = self.machine.needed.filter(|needed| order.packages.iter().any(|name| name == needed)) {
+            return Err(Obstacle::refused(format!("another package needs {needed}")).into());
+        }
         Ok(order.packages.into_iter().collect())
     }
 

@@ -61,7 +61,10 @@ pub(super) struct Machine {
     pub(super) packages: BTreeSet<String>,
     /// The packages that were downloaded for the way back.
     pub(super) copies: BTreeSet<String>,
-    pub(super) removals: usize,
+    /// Another package depends on this one, so it cannot be removed.
+    pub(super) needed: Option<&'static str>,
+    /// An interrupted installation cannot be completed.
+    pub(super) is_beyond_repair: bool,
     pub(super) units: BTreeMap<String, Unit>,
     /// Whether the user of `d` is in its group.
     pub(super) is_member: bool,
@@ -79,6 +82,7 @@ pub(super) struct Machine {
     /// What has happened since the world has last looked.
     pub(super) loads: Vec<(String, Option<Text>)>,
     pub(super) checks: Vec<(String, Option<Text>)>,
+    pub(super) removed: Vec<String>,
     pub(super) unchecked: Vec<(String, Text)>,
     /// The releases whose migrations have run.
     pub(super) migrations: Vec<u64>,
@@ -307,7 +311,7 @@ impl Machine {
                     assert!(self.copies.contains(&name), "{name} has no copy");
                     assert!(!self.unit(&name).is_running, "{name} still runs");
                     self.packages.remove(&name);
-                    self.removals += 1;
+                    self.removed.push(name);
                 }
             }
             PackageWork::Restore { order, .. } => {

@@ -25,7 +25,7 @@ impl World {
         require(machine.unchecked.is_empty(), Promise::Checked, how)?;
         require(ledger.is_between_updates() && machine.journal.is_none(), Promise::Completed, how)?;
 
-        for name in SERVICES.into_iter().filter(|name| !self.has_later_files(name)) {
+        for name in SERVICES {
             let unit = machine.unit(name);
             let file = machine.file(name, &self.history);
             let how = || format!("{name}: {}", how());
@@ -43,11 +43,7 @@ impl World {
             }
         }
         let b = self.part_in(&accepted, "b");
-        require(
-            b.planned().is_none() || self.has_later_files("b") || machine.role == Some(b.role),
-            Promise::Plan,
-            how,
-        )?;
+        require(b.planned().is_none() || machine.role == Some(b.role), Promise::Plan, how)?;
 
         let d = self.part_in(&accepted, "d");
         self.check_removal("junk", d.is_declared, false)?;
@@ -59,22 +55,6 @@ impl World {
         } else {
             let is_back = machine.packages.contains("old") && old.is_running && old.is_enabled;
             require(is_back || ledger.way_back.may_restart("d"), Promise::Revert, how)
-        }
-    }
-
-    /// A known fault: a way back leaves the files of a later update, although the record no longer names them.
-    fn has_later_files(&self, name: &str) -> bool {
-        self.later_files.get(name) == Some(&self.machine.file(name, &self.history))
-    }
-
-    /// Notes what a way back for `service` has left to the next update.
-    pub(super) fn note_way_back(&mut self, service: &str) {
-        let accepted = self.agent.ledger.accepted();
-        for name in SERVICES.into_iter().filter(|name| *name != service) {
-            let file = self.machine.file(name, &self.history);
-            if file.is_some_and(|text| text != OWN_FILE) && file != self.part_in(&accepted, name).planned() {
-                self.later_files.insert(name, file);
-            }
         }
     }
 
@@ -112,7 +92,7 @@ impl World {
         self.machine.loads.clear();
         self.machine.checks.clear();
         self.has_gone_back = false;
-        self.former_removals = self.machine.removals;
+        self.machine.removed.clear();
         Ok(())
     }
 
@@ -158,9 +138,15 @@ impl World {
         let former = self.part_in(before, name);
         let present = self.part_in(accepted, name);
         if former == self.history.part(self.history.head(), name) {
-            // A package that a failed revert has brought back leaves again, with a reload.
-            let has_removed = self.machine.removals > self.former_removals;
-            return require(loads.is_empty() || self.has_gone_back || has_removed, Promise::LoadedOnce, how);
+            // A package that a failed revert has brought back leaves again. Its removal may break the service, as its first
+            // one might have. So that service is loaded and verified, with the file that it has.
+            let has_removed = self.machine.removed.iter().any(|package| remover_of(package) == name);
+            let is_once = loads.iter().all(|text| *text == present.file) && (loads.len() == 1 || has_crashed);
+            return require(
+                loads.is_empty() || self.has_gone_back || (has_removed && is_once),
+                Promise::LoadedOnce,
+                how,
+            );
         }
         if present == former || present.planned().is_none() {
             return Ok(());
@@ -226,4 +212,8 @@ impl World {
         self.costly.push(cost);
         Ok(())
     }
+}
+
+fn remover_of(package: &str) -> &'static str {
+    if package == "spam" { "c" } else { "d" }
 }

@@ -2,19 +2,20 @@
 
 mod releases;
 mod removals;
+mod returns;
 mod trials;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant, SystemTime};
 
 use ec_wire::{ReportState, Target, Timers, Unconfirmed};
 
 use super::driver::{Driver, STEPS, run_until_killed};
-use super::history::{Flaw, History, Part, REPO, SERVICES, Text, heads, number};
+use super::history::{Flaw, History, Part, REPO, SERVICES, Text, heads};
 use super::machine::{Machine, Servers};
 use super::promises::require;
 use super::{Checked, Promise};
-use crate::{Agent, AgentReport, Driver as _, Followed, GRACE, Heads, Ledger, Now, Observed, Settings, Situation};
+use crate::{Agent, AgentReport, Followed, GRACE, Heads, Host as _, Ledger, Now, Observed, Settings, Situation};
 
 const CONFIRMATION: Duration = Duration::from_secs(60);
 
@@ -34,10 +35,6 @@ pub(super) struct World {
     pub(super) unhealthy: Vec<Text>,
     /// The node has taken a change back by itself, and has not had a target since.
     pub(super) has_gone_back: bool,
-    /// The files that a way back has left, until their services reach a target.
-    pub(super) later_files: BTreeMap<&'static str, Option<Text>>,
-    /// How many packages were removed before this update.
-    pub(super) former_removals: usize,
     newest: Option<Followed>,
     now: Now,
     failing: Option<&'static str>,
@@ -65,8 +62,6 @@ impl World {
             costly: Vec::new(),
             unhealthy: Vec::new(),
             has_gone_back: false,
-            later_files: BTreeMap::new(),
-            former_removals: 0,
             newest: None,
             now: Now { instant: Instant::now(), wall: SystemTime::UNIX_EPOCH },
             failing: None,
@@ -175,8 +170,6 @@ impl World {
             self.agent.retry_blocked();
             self.attempt(false, 0);
         }
-        let accepted = self.agent.ledger.accepted();
-        self.later_files.retain(|name, _| number(accepted.of(name)) != revision);
         self.check_state()?;
         self.check_update(&before, has_crashed)
     }
@@ -206,7 +199,6 @@ impl World {
             self.attempt(promise == Promise::WayBack, usize::from(promise == Promise::WayBack));
             self.unhealthy.extend(self.failing.take().and(text));
             self.has_gone_back = true;
-            self.note_way_back(service);
             let loaded = self.machine.unit(service).loaded;
             require(loaded != text, promise, || format!("{service} has {loaded:?} instead of {before:?}"))?;
         }

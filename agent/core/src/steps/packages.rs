@@ -29,6 +29,11 @@ pub(super) async fn complete(cx: &mut Context<'_>, plans: &Plans) -> Result<(), 
     prerequisites::judge(cx, plans, &before.service, result)
 }
 
+/// False while an installation could not be completed. Another one would replace its record.
+pub(super) fn is_idle(cx: &Context<'_>) -> bool {
+    cx.ledger.footprint.installation.is_none()
+}
+
 async fn complete_begun(cx: &mut Context<'_>, plan: &Services, before: &Installation) -> Result<(), Unmet> {
     cx.change_packages(PackageWork::Complete).await?;
     if before.boot_id != cx.memory.settings.boot_id {

@@ -14,7 +14,7 @@ use super::{Change, Plans, loading, packages, prerequisites, replaced};
 use crate::claims::{Before, Claim, Departure, Release, Thing, release};
 use crate::context::Context;
 use crate::halt::despite_obstacle;
-use crate::work::prerequisites::{InstalledVersion, Order, PackageWork};
+use crate::work::prerequisites::{InstalledVersion, Obstacle, Order, PackageWork};
 use crate::work::units::{Verb, is_trigger};
 use crate::{Footprint, Service, Services, Setback, Unmet};
 
@@ -65,13 +65,7 @@ async fn prepare_for(
     let mut packages = service.prerequisites.removes.clone();
     packages.retain(|name| !absent.contains(name));
     warn_of_unknown(cx, plans, &service.name, absent).await?;
-    if packages.is_empty() {
-        return Ok(());
-    }
-
-    let fixed = plans.to.packages();
-    let order = Order { packages, removable: &plans.to.removed_packages() - &fixed, fixed, ..Order::default() };
-    let mut leaving = cx.simulate_removal(order).await?;
+    let mut leaving = simulate(cx, plans, &service.name, packages).await?;
     // It may leave with the package of an earlier service.
     leaving.retain(|name| !removing.values().any(|others| others.contains(name)));
     if leaving.is_empty() {
@@ -79,6 +73,36 @@ async fn prepare_for(
     }
     removing.insert(service.name.clone(), leaving.clone());
     record_and_save(cx, &service.name, &leaving).await
+}
+
+/// Returns all packages that leave with these. Only a new entry of `removes` is refused for the harm that it would do. An older
+/// one is no fault of this update: a way back or an operator has installed its package again.
+async fn simulate(
+    cx: &mut Context<'_>,
+    plans: &Plans,
+    service: &str,
+    packages: Vec<String>,
+) -> Result<BTreeSet<String>, Unmet> {
+    let fixed = plans.to.packages();
+    let order = Order { removable: &plans.to.removed_packages() - &fixed, fixed, ..Order::default() };
+    let named_before = plans.from.removed_packages();
+    let (older, new): (Vec<_>, Vec<_>) = packages.into_iter().partition(|name| named_before.contains(name));
+    let mut leaving = BTreeSet::new();
+    if !new.is_empty() {
+        leaving = cx.simulate_removal(Order { packages: new, ..order.clone() }).await?;
+    }
+    for name in older {
+        // Together with the others, because a package may need only one of two.
+        let packages = Vec::from_iter(&leaving | &BTreeSet::from([name.clone()]));
+        match cx.simulate_removal(Order { packages, ..order.clone() }).await {
+            Ok(all) => leaving = all,
+            Err(Unmet::Obstacle(Obstacle::Refused { why, .. })) => {
+                warn_later(cx, service, format!("{name} stays installed, although `removes` names it: {why}"));
+            }
+            Err(unmet) => return Err(unmet),
+        }
+    }
+    Ok(leaving)
 }
 
 /// A misspelt name would look like a package that is removed already. A new machine may have no lists yet.
@@ -127,15 +151,14 @@ fn warn_later(cx: &mut Context<'_>, service: &str, warning: String) {
 
 /// Stops the units of the prepared packages, which no maintainer script can, and removes the packages.
 pub(super) async fn remove(cx: &mut Context<'_>, change: &Change<'_>, removing: Removing) -> Result<(), Setback> {
-    let Some(last) = removing.values().last() else { return Ok(()) };
-    let activity = format!("removes the packages {}", Vec::from_iter(last.clone()).join(" "));
-    cx.announce(change.transition(), ReportState::Fetched, activity);
-    if cx.memory.settings.reloads {
+    if cx.memory.settings.reloads && !removing.is_empty() {
         // The removal itself may cut the node off.
         loading::note_reach(cx, change, &change.affected).await?;
     }
     for (service, names) in removing {
-        let result = remove_for(cx, &change.plans.to, &service, Vec::from_iter(names)).await;
+        let names = Vec::from_iter(names);
+        cx.announce(change.transition(), ReportState::Fetched, format!("removes the packages {}", names.join(" ")));
+        let result = remove_for(cx, &change.plans.to, &service, names).await;
         prerequisites::judge(cx, change.plans, &service, result)?;
     }
     Ok(())
@@ -249,8 +272,10 @@ pub(super) async fn settle(cx: &mut Context<'_>, accepted: &Plans) -> Result<(),
     let names = owed(&cx.ledger.footprint, plan);
     let Some(service) = service_of_first(&cx.ledger.footprint, &names) else { return Ok(()) };
     packages::complete(cx, accepted).await?;
-    let result = reinstall(cx, plan, &service, names.clone(), false).await;
-    prerequisites::judge(cx, accepted, &service, result)?;
+    if packages::is_idle(cx) {
+        let result = reinstall(cx, plan, &service, names.clone(), false).await;
+        prerequisites::judge(cx, accepted, &service, result)?;
+    }
 
     // One package that cannot return keeps no other's units down.
     let lacking = match cx.lacking_packages(&names).await {

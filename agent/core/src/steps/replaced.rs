@@ -178,7 +178,7 @@ async fn restore_for(cx: &mut Context<'_>, accepted: &Plans, service: &str) -> R
     let order = order_of(&cx.ledger.footprint, service, plan);
     // Otherwise the units that come back would count as brought by that installation.
     packages::complete(cx, accepted).await?;
-    if !replaced.is_empty() {
+    if !replaced.is_empty() && packages::is_idle(cx) {
         let result = restore_packages(cx, plan, service, order.clone()).await;
         prerequisites::judge(cx, accepted, service, result)?;
     }

@@ -37,7 +37,7 @@ use crate::{
 
 /// What surrounds each piece of work.
 #[async_trait(?Send)]
-pub trait Driver {
+pub trait Host {
     /// Stores the ledger, and then sends its report.
     fn store(&mut self, ledger: &mut Ledger) -> Result<(), Halt>;
 
@@ -51,12 +51,12 @@ pub trait Driver {
     async fn end_runs(&mut self, services: BTreeSet<String>);
 }
 
-/// Declares each method in [`Machine`], and in [`Context`] with the [`Driver`] around it.
+/// Declares each method in [`Machine`], and in [`Context`] with the [`Host`] around it.
 macro_rules! work {
     ($($(#[$comment:meta])* fn $name:ident($($argument:ident: $type:ty),*) -> $result:ty;)*) => {
         /// A real machine with its servers, or a simulated one.
         #[async_trait(?Send)]
-        pub trait Machine: Driver {
+        pub trait Machine: Host {
             $($(#[$comment])* async fn $name(&mut self, $($argument: $type),*) -> $result;)*
         }
 

@@ -1,9 +1,10 @@
 //! The removal of a package and its revert, with a crash at each of their steps.
 
-use ec_wire::Timers;
+use ec_wire::{ReportState, Timers};
 
 use super::{STEPS, World};
 use crate::Followed;
+use crate::claims::Thing;
 use crate::simulation::history::{Flaw, Part, Text, heads};
 
 impl World {
@@ -69,7 +70,7 @@ fn only_a_passed_check_lets_a_package_go() {
         let mut world = World::in_use();
         world.commit_removal(true, Some(flaw));
         assert_eq!(world.spam(), (true, true));
-        assert_eq!(world.machine.removals, removals);
+        assert_eq!(world.machine.removed.len(), removals);
     }
 }
 
@@ -85,6 +86,36 @@ fn package_of_a_failed_revert_leaves_after_another_failure() {
     assert!(world.spam().0);
     world.commit_removal(true, None);
     assert_eq!(world.spam(), (false, false));
+}
+
+#[test]
+fn returned_package_that_is_needed_blocks_no_update() {
+    let mut world = World::in_use();
+    world.commit_removal(true, None);
+    assert_eq!(world.spam(), (false, false));
+    let file = Some(Text { id: world.history.head() + 1, flaw: Some(Flaw::FailsVerify) });
+    world.record(&[("c", Part { removes_spam: false, file, ..world.newest_part("c") })], Some(1));
+    assert!(world.spam().0);
+
+    world.machine.needed = Some("spam");
+    world.commit_removal(true, None);
+    assert!(world.spam().0);
+    let report = world.report.clone().unwrap();
+    assert_eq!(report.state, ReportState::Healthy);
+    assert_eq!(report.detail, "c: spam stays installed, although `removes` names it: another package needs spam");
+
+    world.machine.needed = None;
+    world.commit_removal(true, None);
+    assert_eq!(world.spam(), (false, false));
+}
+
+#[test]
+fn new_removal_of_a_needed_package_is_refused() {
+    let mut world = World::in_use();
+    world.machine.needed = Some("spam");
+    world.commit_removal(true, None);
+    assert_eq!(world.spam(), (true, true));
+    assert_eq!(world.report.unwrap().detail, "the prerequisites of c are not met: another package needs spam");
 }
 
 #[test]
@@ -107,4 +138,24 @@ fn revert_installs_only_what_the_agent_removed() {
     world.undo(world.history.head());
     world.deliver_until(usize::MAX);
     assert!(world.agent.ledger.accepted().is_whole() && !world.machine.packages.contains("spam"));
+}
+
+#[test]
+fn clean_up_keeps_an_unfinished_installation() {
+    let mut with_replacement = 0;
+    for killed_at in 0..2 * STEPS {
+        let mut world = World::in_use();
+        let file = Some(Text { id: 2, flaw: None });
+        world.record(&[("d", Part { is_declared: true, file, ..world.newest_part("d") })], None);
+        world.deliver_until(killed_at);
+        let footprint = world.agent.ledger.footprint.clone();
+        if footprint.installation.is_none() {
+            continue;
+        }
+        world.machine.is_beyond_repair = true;
+        world.deliver_until(usize::MAX);
+        assert_eq!(world.agent.ledger.footprint.installation, footprint.installation, "{killed_at}");
+        with_replacement += usize::from(footprint.claims.has(&Thing::ReplacedPackage("old".into())));
+    }
+    assert!(with_replacement > 0);
 }

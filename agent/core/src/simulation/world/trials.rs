@@ -15,7 +15,7 @@ const BAD_CHECK: Commit = &[("b", Some(Flaw::FailsCheck))];
 const BAD_VERIFY: Commit = &[("b", Some(Flaw::FailsVerify))];
 
 impl World {
-    fn write(&mut self, commit: Commit) {
+    pub(super) fn write(&mut self, commit: Commit) {
         let id = self.history.head() + 1;
         let mut changes = Vec::new();
         for &(name, flaw) in commit {
