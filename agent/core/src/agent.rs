@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use self::attempt::Attempt;
-use crate::context::{Context, Memory};
+use crate::machine::{Context, Memory};
 use crate::pursuit::Pursuit;
 use crate::{Halt, Heads, Ledger, Machine, MachineError, Rest, Services, Settings, Situation, TrialResult};
 

@@ -8,6 +8,7 @@ pub(crate) mod former;
 
 use serde::{Deserialize, Serialize};
 
+use crate::work::units::UnitState;
 use crate::{MachinePath, Permissions};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -109,6 +110,12 @@ pub(crate) fn release(claim: &Claim, departure: Departure) -> Release {
         (Thing::RemovedPackage(_) | Thing::UnitOfRemoved { .. }, KeyDropped | ServiceDropped) => Release::Forget,
         (_, KeyDropped) => Release::Restore,
         (_, ServiceDropped) => Release::Keep,
+    }
+}
+
+impl From<&UnitState> for Before {
+    fn from(unit: &UnitState) -> Self {
+        Self::Unit { was_running: unit.is_running, was_enabled: unit.is_enabled }
     }
 }
 

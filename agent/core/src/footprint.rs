@@ -85,13 +85,6 @@ pub struct Installation {
     pub boot_id: String,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Permissions {
-    pub uid: u32,
-    pub gid: u32,
-    pub mode: u32,
-}
-
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Unready {
     #[default]

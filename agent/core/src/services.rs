@@ -16,7 +16,6 @@ use config_documents::services::{MaintenanceCommand, Metrics};
 use ec_wire::changes::WORKING_COPY;
 use ec_wire::spec::{DeclaredBy, DeclaredService};
 
-use crate::work::commands::Prover;
 use crate::{MachinePath, TreePath};
 
 #[derive(Clone, Debug, Default)]
@@ -94,6 +93,17 @@ pub struct Service {
 pub struct ServiceRecipe {
     pub name: String,
     pub properties: RecipeProperties,
+}
+
+/// What can say whether files are in effect.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Prover {
+    /// Proves the units of any service.
+    Units,
+    /// Proves the kernel parameters of any service.
+    Kernel,
+    /// This built-in recipe asks its program.
+    Recipe(String),
 }
 
 /// What the steps have to know about a built-in recipe.

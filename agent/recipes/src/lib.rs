@@ -35,7 +35,7 @@ mod unbound;
 use std::ffi::{OsStr, OsString};
 use std::io::Write as _;
 
-use agent_core::work::commands::Prover;
+use agent_core::Prover;
 use agent_machine::error::{Error, Result};
 use agent_machine::program::print;
 use ec_wire::error::Chain;

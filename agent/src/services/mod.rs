@@ -9,7 +9,7 @@ pub(super) mod running;
 pub(super) mod turns;
 pub(super) mod verify;
 
-use agent_core::work::commands::Prover;
+use agent_core::Prover;
 use agent_core::{InstallEntry, OwnKeys, Service, ServiceRecipe};
 use config_documents::schema::agent;
 use config_documents::schema::prerequisites::OnRemoval;

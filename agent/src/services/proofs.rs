@@ -9,7 +9,8 @@ use std::io::{self, Read as _, Seek as _, Write as _};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use agent_core::work::commands::{Proof, Prover};
+use agent_core::Prover;
+use agent_core::work::commands::Proof;
 use agent_core::{Cause, Discrepancy};
 use agent_machine::has_systemd;
 use agent_machine::output::shown_output;

@@ -17,9 +17,9 @@ use ec_wire::{FailureCause, ReportState, StepReport, Target};
 
 use super::Agenda;
 use super::chores::Settled;
-use crate::context::Context;
 use crate::entry::verified_by;
 use crate::halt::unless_halted;
+use crate::machine::Context;
 use crate::pursuit::{Next, Pursuit};
 use crate::refusal::{blame, failed_step};
 use crate::returns::{self, Return};

@@ -13,7 +13,7 @@ use ec_wire::changes::{CommitEffect, CommitPart};
 use ec_wire::report::HeldService;
 
 use super::Agenda;
-use crate::context::{Account, Context};
+use crate::machine::{Account, Context};
 use crate::steps::{self, Plans, Tried};
 use crate::ties::{Refusals, Survey, Ties};
 use crate::transition::Course;

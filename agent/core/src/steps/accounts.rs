@@ -3,7 +3,7 @@
 use super::prerequisites::Due;
 use super::{Plans, prerequisites};
 use crate::claims::{Before, Claim, Thing};
-use crate::context::Context;
+use crate::machine::Context;
 use crate::work::prerequisites::AccountWork;
 use crate::{Service, Services, Setback, Unmet};
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use ec_wire::actions::{Action, MAX_ACTIONS, Update, Verb};
 
 use super::Change;
-use crate::context::Context;
+use crate::machine::Context;
 use crate::{Heads, Service};
 
 /// Keeps the actions of an update for its reports. Those of the interims on its way stay.

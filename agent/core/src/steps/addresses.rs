@@ -7,8 +7,8 @@
 //! node keeps each address that no other node can serve better.
 
 use super::{Change, units};
-use crate::context::Context;
 use crate::footprint::Unready;
+use crate::machine::Context;
 use crate::work::node::NodeWork;
 use crate::{Halt, Services};
 

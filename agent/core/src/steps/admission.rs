@@ -6,7 +6,7 @@ use std::time::Duration;
 use ec_wire::{FailureCause, ReportState, epoch};
 
 use super::{Plans, plans, upkeep};
-use crate::context::Context;
+use crate::machine::Context;
 use crate::transition::Transition;
 use crate::work::files::FileWork;
 use crate::{Halt, Refusal, Setback};

@@ -13,7 +13,7 @@ use config_documents::schema::prerequisites::Stage;
 use ec_wire::{NOT_FOUND_STATUS, ReportState};
 
 use super::{Change, Plans, prerequisites, setup, verification};
-use crate::context::Context;
+use crate::machine::Context;
 use crate::revisions::target_at;
 use crate::transition::Course;
 use crate::work::commands::{Command, CommandKind, Ran, TRY_AGAIN_STATUS};

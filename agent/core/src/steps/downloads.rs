@@ -10,7 +10,7 @@ use config_documents::schema::downloads::Download;
 use ec_wire::ReportState;
 
 use super::{Plans, prerequisites};
-use crate::context::Context;
+use crate::machine::Context;
 use crate::work::downloads::{Order, Provided};
 use crate::work::prerequisites::Obstacle;
 use crate::{Halt, Service, Services, Setback};

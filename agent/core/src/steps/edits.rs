@@ -5,7 +5,7 @@ use ec_wire::name_lists::many_names;
 
 use super::Change;
 use crate::Halt;
-use crate::context::Context;
+use crate::machine::Context;
 
 pub(super) async fn warn(cx: &mut Context<'_>, change: &Change<'_>) -> Result<(), Halt> {
     // No edit blocks a revert. Any other update replaces one only at an operator's request.

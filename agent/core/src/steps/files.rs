@@ -10,7 +10,7 @@ use std::time::Duration;
 use ec_wire::ReportState;
 
 use super::{Change, Plans, units};
-use crate::context::Context;
+use crate::machine::Context;
 use crate::transition::{Course, Transition};
 use crate::work::files::{Comparison, Desired, FileWork, Layers, Share, Undone};
 use crate::work::units::FirewallWork;

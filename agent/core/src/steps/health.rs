@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Change, Plans};
 use crate::Halt;
-use crate::context::Context;
+use crate::machine::Context;
 use crate::transition::Transition;
 use crate::work::node::{NewProbation, NodeWork};
 

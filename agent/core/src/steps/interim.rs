@@ -11,7 +11,7 @@ use ec_wire::report::HeldService;
 
 use super::Plans;
 use super::admission::PAUSE;
-use crate::context::Context;
+use crate::machine::Context;
 use crate::{Halt, Heads, NodeRevisions, Service};
 
 /// Returns the interim that has to come first, if one is needed and the servers allow it.

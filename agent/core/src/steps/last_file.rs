@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use ec_wire::FailureCause;
 
 use super::{Change, Plans};
-use crate::context::Context;
+use crate::machine::Context;
 use crate::refusal::blame;
 use crate::revisions::revision_in;
 use crate::work::files::Removal;

@@ -11,7 +11,7 @@ use ec_wire::StepReport;
 
 use super::units::Starts;
 use super::{Change, Inherited, proofs, replaced, setup, units, verification};
-use crate::context::Context;
+use crate::machine::Context;
 use crate::refusal::failed_step;
 use crate::transition::Course;
 use crate::work::commands::{CommandKind, Past, Ran};

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 
 use super::Plans;
 use super::setup::describe;
-use crate::context::Context;
+use crate::machine::Context;
 use crate::migration::{MigrationRecord, MigrationState};
 use crate::transition::Course;
 use crate::{Migration, Services};

@@ -63,7 +63,7 @@ pub(crate) use self::replaced::has_replaced;
 use self::takeover::{Inherited, Takeovers};
 pub(crate) use self::ties::survey;
 pub(crate) use self::verification::{recover, verify_again};
-use crate::context::Context;
+use crate::machine::Context;
 use crate::work::files::FileWork;
 use crate::work::node::NodeWork;
 use crate::{Failure, Halt, NodeRevisions, Setback};

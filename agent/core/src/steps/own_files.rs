@@ -12,7 +12,7 @@ use ec_wire::name_lists::many_names;
 use ec_wire::remedies::{WOULD_LOAD, WOULD_RECONFIGURE, WOULD_REPLACE, WOULD_SET_PASSWORD, WOULD_START};
 
 use super::{Change, Plans, Takeovers, files, sources, takeover};
-use crate::context::Context;
+use crate::machine::Context;
 use crate::refusal::blame;
 use crate::transition::{Course, Transition};
 use crate::work::files::{Clash, OwnFile, OwnSearch};

@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use config_documents::schema::prerequisites::Package;
 
 use super::Plans;
-use crate::context::{Context, Unreported};
 use crate::halt::despite_obstacle;
+use crate::machine::{Context, Unreported};
 use crate::work::prerequisites::{InstalledVersion, LackingPackage};
 use crate::{Halt, Service, Unmet};
 

@@ -10,7 +10,7 @@ use ec_wire::ReportState;
 use super::prerequisites::Due;
 use super::{Plans, prerequisites, replaced, sources};
 use crate::claims::{Claim, Thing};
-use crate::context::Context;
+use crate::machine::Context;
 use crate::services::is_same_unit;
 use crate::transition::Course;
 use crate::work::prerequisites::{

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use ec_wire::GLOBAL;
 
 use crate::claims::Departure;
-use crate::context::{Account, Context};
 use crate::difference::Difference;
+use crate::machine::{Account, Context};
 use crate::transition::{Course, Transition};
 use crate::work::commands::{Command, CommandKind};
 use crate::work::files::Compared;

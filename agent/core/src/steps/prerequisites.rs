@@ -11,7 +11,7 @@ use ec_wire::backoff::Backoff;
 
 use super::Plans;
 use super::admission::PAUSE;
-use crate::context::Context;
+use crate::machine::Context;
 use crate::refusal::{blame, failed_step};
 use crate::transition::{Course, Transition};
 use crate::work::prerequisites::Obstacle;

@@ -9,9 +9,9 @@ use std::sync::Arc;
 
 use super::Change;
 use super::loading::{Cut, Loader};
-use crate::context::Context;
-use crate::work::commands::{CommandKind, Proof, Prover, Ran};
-use crate::{Cause, Discrepancy, Halt, InstallEntry, Service, Services};
+use crate::machine::Context;
+use crate::work::commands::{CommandKind, Proof, Ran};
+use crate::{Cause, Discrepancy, Halt, InstallEntry, Prover, Service, Services};
 
 /// Finds what is wrong already, while the former files are in place.
 pub(super) async fn take_baselines(cx: &mut Context<'_>, change: &Change<'_>) -> Result<(), Halt> {

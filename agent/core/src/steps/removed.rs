@@ -12,8 +12,8 @@ use ec_wire::ReportState;
 use super::prerequisites::Due;
 use super::{Change, Plans, loading, packages, prerequisites, replaced};
 use crate::claims::{Before, Claim, Departure, Release, Thing, release};
-use crate::context::Context;
 use crate::halt::despite_obstacle;
+use crate::machine::Context;
 use crate::work::prerequisites::{InstalledVersion, Obstacle, Order, PackageWork};
 use crate::work::units::{Verb, is_trigger};
 use crate::{Footprint, Service, Services, Setback, Unmet};
@@ -185,7 +185,7 @@ async fn stop_units(cx: &mut Context<'_>, plan: &Services, service: &str, name: 
     units.sort_by_key(|unit| !is_trigger(&unit.id));
     for unit in units.iter().filter(|unit| unit.is_running || unit.is_enabled) {
         let thing = Thing::UnitOfRemoved { package: name.to_owned(), unit: unit.id.clone() };
-        cx.ledger.footprint.claims.get_or_add(Claim::new(service, thing, unit.as_before()));
+        cx.ledger.footprint.claims.get_or_add(Claim::new(service, thing, unit.into()));
     }
     for unit in units.iter().filter(|unit| unit.is_running) {
         cx.change_unit(Verb::Stop, &unit.id).await?;

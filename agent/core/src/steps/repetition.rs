@@ -8,8 +8,8 @@ use std::sync::Arc;
 use ec_wire::FailureCause;
 
 use super::{Change, Plans};
-use crate::context::Context;
 use crate::failed_plans::FailedPlan;
+use crate::machine::Context;
 use crate::refusal::blame;
 use crate::{Halt, Ledger, NodeRevisions, Refusal, Service, Setback};
 

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use super::loading::Cut;
 use super::{Plans, packages, prerequisites};
 use crate::claims::{Before, Claim, Thing};
-use crate::context::Context;
+use crate::machine::Context;
 use crate::services::is_same_unit;
 use crate::work::prerequisites::{Order, PackageWork, Removals};
 use crate::work::units::{UnitState, Verb, is_trigger};
@@ -61,7 +61,7 @@ fn forget_packages(footprint: &mut Footprint, service: &str, packages: &[String]
 
 fn note_unit(footprint: &mut Footprint, service: &str, name: &str, unit: &UnitState) {
     if unit.is_running || unit.is_enabled || !unit.triggers.is_empty() {
-        footprint.claims.get_or_add(Claim::new(service, Thing::DisplacedUnit(name.to_owned()), unit.as_before()));
+        footprint.claims.get_or_add(Claim::new(service, Thing::DisplacedUnit(name.to_owned()), unit.into()));
     }
 }
 

@@ -7,7 +7,7 @@ use config_documents::schema::prerequisites::Setup;
 use ec_wire::FailureCause;
 
 use super::{Change, Plans, migrations};
-use crate::context::Context;
+use crate::machine::Context;
 use crate::migration::MigrationState;
 use crate::refusal::{blame, failed_step};
 use crate::work::commands::{Command, CommandKind, Ran};

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Plans, prerequisites};
 use crate::claims::{Before, Claim, Thing};
-use crate::context::Context;
+use crate::machine::Context;
 use crate::work::prerequisites::{SourceFile, SourceWork};
 use crate::{Footprint, MachinePath, Setback, Unmet};
 

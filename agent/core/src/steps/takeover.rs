@@ -12,7 +12,7 @@ use ec_wire::name_lists::many_names;
 
 use super::{Change, Plans};
 use crate::claims::Thing;
-use crate::context::Context;
+use crate::machine::Context;
 use crate::services::is_same_unit;
 use crate::work::files::Takeover;
 use crate::work::units::UnitState;

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ec_wire::changes::NodeChanges;
 
 use super::Change;
-use crate::context::Context;
+use crate::machine::Context;
 use crate::revisions::revision_in;
 use crate::ties::{self, ServiceTies, Survey};
 use crate::transition::Transition;

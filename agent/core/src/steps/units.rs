@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 
 use super::{Change, Takeovers, addresses, takeover};
 use crate::claims::{Before, Claim, Departure, Release, Thing, release};
-use crate::context::Context;
 use crate::halt::despite_obstacle;
+use crate::machine::Context;
 use crate::services::is_same_unit;
 use crate::transition::{Course, Transition};
 use crate::work::units::{AffectedUnits, FirewallWork, UnitState, Verb, is_trigger};

@@ -6,7 +6,7 @@ use std::time::Duration;
 use ec_wire::backoff::Backoff;
 
 use super::{Plans, prerequisites, proofs, removed, replaced};
-use crate::context::Context;
+use crate::machine::Context;
 use crate::work::node::{Expected, NodeWork};
 use crate::work::units::FirewallWork;
 use crate::{Halt, MachinePath, Services, Setback};

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use ec_wire::{ReportState, Target};
 
 use super::{Change, Inherited, Plans, loading};
-use crate::context::Context;
+use crate::machine::Context;
 use crate::work::commands::CommandKind;
 use crate::{Failure, Service, Setback, Unverified};
 

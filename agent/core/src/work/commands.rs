@@ -7,7 +7,7 @@ use config_documents::schema::prerequisites::Setup;
 use ec_wire::actions::Verb;
 use ec_wire::{StepReport, Target};
 
-use crate::{Discrepancy, InstallEntry, MachinePath, Service};
+use crate::{Discrepancy, InstallEntry, MachinePath, Prover, Service};
 
 /// The exit status of a `fetch` that may succeed later: `EX_TEMPFAIL`.
 pub const TRY_AGAIN_STATUS: u8 = 75;
@@ -77,16 +77,6 @@ pub struct Proof {
     pub includes_others: bool,
     /// For the proof of units: those to ask about, beside the units of the files.
     pub units: BTreeSet<String>,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Prover {
-    /// Proves the units of any service.
-    Units,
-    /// Proves the kernel parameters of any service.
-    Kernel,
-    /// This built-in recipe asks its program.
-    Recipe(String),
 }
 
 /// What the agent knows about a service's past.

@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use config_documents::schema::prerequisites::Directory;
+use serde::{Deserialize, Serialize};
 
 use super::units::UnitState;
-use crate::{MachinePath, Permissions};
+use crate::MachinePath;
 
 /// Why the machine does not have what a service needs.
 #[derive(Debug, thiserror::Error)]
@@ -143,4 +144,11 @@ pub enum AccountWork {
     SetPermissions(MachinePath, Permissions),
     /// Lets a boot make these directories of a service. With none, it makes none.
     Tmpfiles(String, Vec<Directory>),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Permissions {
+    pub uid: u32,
+    pub gid: u32,
+    pub mode: u32,
 }

@@ -1,7 +1,5 @@
 //! Work on systemd's units, and on the tables of the firewall, whose unit affects those of other programs.
 
-use crate::claims::Before;
-
 /// The units of the services whose files have changed.
 #[derive(Debug, Default)]
 pub struct AffectedUnits {
@@ -54,12 +52,6 @@ pub struct UnitState {
     pub triggers: Vec<String>,
     /// The running units that systemd would stop to start it.
     pub rivals: Vec<String>,
-}
-
-impl UnitState {
-    pub(crate) fn as_before(&self) -> Before {
-        Before::Unit { was_running: self.is_running, was_enabled: self.is_enabled }
-    }
 }
 
 /// Whether a unit starts another one. It has to stop before that unit, and a socket has to start before it.

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use ec_wire::StepReport;
 use ec_wire::report::WARNING_MARK;
 
-use crate::context::{Account, Context};
+use crate::machine::{Account, Context};
 use crate::refusal::warning_step;
 use crate::steps::Change;
 use crate::transition::{Course, Transition};

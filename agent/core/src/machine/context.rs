@@ -16,7 +16,7 @@ use crate::refusal::warning_step;
 use crate::transition::Transition;
 use crate::{Discrepancy, Halt, Ledger, Machine, Observed, Services, Settings};
 
-/// [`crate::work`] gives it a method for each piece of work.
+/// [`super`] gives it a method for each piece of work.
 pub(crate) struct Context<'a> {
     pub(crate) machine: &'a mut dyn Machine,
     pub(crate) ledger: &'a mut Ledger,
