@@ -1,11 +1,12 @@
-//! Makes the core's [`Services`] from the planner's plan, which has the node's real spec.
+//! Makes the core's [`Services`] from the planner's plan, which has the node's real spec. A usual revision keeps those of
+//! the one before it, so that only the installer plans it.
 
 use std::sync::Arc;
 
 use agent_core::{Heads, NodeRevisions, Refusal, Service, Services, Setback};
 use config_documents::recipes::system;
 use config_documents::{Files, FilesError, services};
-use config_plan::{LayerPath, PlanError, Planner, ServicePlan};
+use config_plan::{LayerPath, PlanError, Planner, ServiceInputs, ServicePlan};
 use ec_client::update::UpdateError;
 use ec_wire::FailureCause;
 use ec_wire::spec::{Declarations, DeclaredBy, NodeSpec};
@@ -28,14 +29,23 @@ pub(super) struct Plans {
     local: Vec<Arc<Service>>,
     /// Present on a managed node.
     systems: Option<Vec<String>>,
-    known: Vec<(Heads, Arc<Services>)>,
+    /// Newest first.
+    known: Vec<Known>,
     /// A file of each service in the last tree. While it stays, no directory is listed to learn that it has files.
     samples: Vec<LayerPath>,
 }
 
+#[derive(Clone)]
+struct Known {
+    heads: Heads,
+    plan: Arc<Services>,
+    inputs: ServiceInputs,
+}
+
 /// The plan of one tree.
 struct Read {
-    plan: Services,
+    plan: Arc<Services>,
+    inputs: ServiceInputs,
     samples: Vec<LayerPath>,
     /// Why it is not known whether a service has files. It counts as one that has.
     doubt: Option<PlanError>,
@@ -124,22 +134,22 @@ impl Effects {
         if heads.is_empty() {
             return Ok(Ok(self.plans.local_plan()));
         }
-        if let Some((_, known)) = self.plans.known.iter().find(|(at, _)| at == heads) {
-            return Ok(Ok(Arc::clone(known)));
+        if let Some(known) = self.plans.known.iter().find(|known| known.heads == *heads) {
+            return Ok(Ok(Arc::clone(&known.plan)));
         }
         let tree = self.tree.clone();
         let at = heads.clone();
         let spec = self.spec();
         let local = self.plans.local.clone();
         let samples = self.plans.samples.clone();
-        let read = blocking(move || read(&tree, &at, spec, local, &samples)).await.map_err(UpdateError::Died)?;
-        Ok(read.and_then(|Read { plan, samples, doubt }| {
-            let plan = Arc::new(plan);
+        let last = self.plans.known.first().cloned();
+        let read = blocking(move || read(&tree, &at, spec, local, samples, last)).await.map_err(UpdateError::Died)?;
+        Ok(read.and_then(|Read { plan, inputs, samples, doubt }| {
             self.plans.samples = samples;
             match doubt {
                 Some(error) if is_strict => return Err(error),
                 Some(_) => {}
-                None => self.plans.known.insert(0, (heads.clone(), Arc::clone(&plan))),
+                None => self.plans.known.insert(0, Known { heads: heads.clone(), plan: Arc::clone(&plan), inputs }),
             }
             self.plans.known.truncate(REMEMBERED);
             Ok(plan)
@@ -153,11 +163,27 @@ fn read(
     heads: &Heads,
     spec: NodeSpec,
     local: Vec<Arc<Service>>,
-    samples: &[LayerPath],
+    samples: Vec<LayerPath>,
+    last: Option<Known>,
 ) -> Result<Read, PlanError> {
     let files = tree.files_at(heads).map_err(|error| FilesError::new(services::FILE, error))?;
+    if let Some(last) = last.filter(|last| last.holds_at(tree, heads, &files)) {
+        return Ok(Read { plan: last.plan, inputs: last.inputs, samples, doubt: None });
+    }
     let spec = NodeSpec { subcluster: tree.subcluster_at(heads, &files), ..spec };
-    plan_of(&files, &spec, local, samples)
+    plan_of(&files, &spec, local, &samples)
+}
+
+impl Known {
+    /// Whether other revisions have the same services. False if a tree cannot be read. Blocks.
+    fn holds_at(&self, tree: &Tree, heads: &Heads, files: &dyn Files) -> bool {
+        if !self.heads.keys().eq(heads.keys()) || tree.is_foreign(&self.heads) || tree.is_foreign(heads) {
+            return false;
+        }
+        let Ok(before) = tree.files_at(&self.heads) else { return false };
+        let Ok(changed) = tree.changed_paths(&self.heads, heads) else { return false };
+        self.inputs.are_kept(&before, files, &changed.iter().map(ToString::to_string).collect()).unwrap_or(false)
+    }
 }
 
 fn plan_of(
@@ -170,6 +196,7 @@ fn plan_of(
     if let Some(mistake) = planned.mistake {
         return Err(mistake);
     }
+    let inputs = ServiceInputs::of(&planned, files)?;
     let mut samples = Vec::new();
     let mut doubt = None;
     for one in &planned.services {
@@ -192,7 +219,7 @@ fn plan_of(
     plan.layers.extend(planned.layers.iter().map(|layers| layers.directories().to_vec()));
     plan.metrics = planned.settings.metrics;
     plan.maintenance = planned.settings.maintenance;
-    Ok(Read { plan, samples, doubt })
+    Ok(Read { plan: Arc::new(plan), inputs, samples, doubt })
 }
 
 /// Returns `None` unless the tree declares the service.
@@ -231,6 +258,35 @@ mod tests {
                 let read = plan_of(&files, &spec, Vec::new(), &samples).unwrap();
                 assert_eq!(read.plan.get("app").unwrap().is_idle, is_idle, "{texts:?}");
             }
+        }
+    }
+
+    #[test]
+    fn only_other_contents_keep_the_services() {
+        let document = "variables = true\n[service.app]\ninstall = [{ from = 'app', to = '/etc/{{ name }}' }]";
+        let usual = [
+            ("default/services.toml", document),
+            (".templates.toml", "rules = 'ansible'"),
+            ("default/vars.toml", "name = 'app'"),
+            ("default/app/a.conf", "1"),
+        ];
+        let rules = [("default/app/.files.toml", "['a.conf']\nwhen = 'true'")];
+        let cases = [
+            (&[][..], "default/app/a.conf", Some("2"), true),
+            (&[], "default/app/a.conf", None, false),
+            (&[], "default/app/b.conf", Some(""), false),
+            (&[], "default/services.toml", Some(""), false),
+            (&[], "default/vars.toml", Some("name = 'other'"), false),
+            (&[], ".templates.toml", Some("rules = 'basic'"), false),
+            (&rules, "default/app/a.conf", Some("2"), false),
+        ];
+        let spec = NodeSpec::new("n1", "default", declarations(&[], true));
+        for (more, path, text, is_kept) in cases {
+            let before = MemoryFiles::from_texts(usual.iter().chain(more).copied());
+            let others = usual.iter().chain(more).copied().filter(|(other, _)| *other != path);
+            let after = MemoryFiles::from_texts(others.chain(text.map(|text| (path, text))));
+            let inputs = plan_of(&before, &spec, Vec::new(), &[]).unwrap().inputs;
+            assert_eq!(inputs.are_kept(&before, &after, &[path.to_owned()].into()).unwrap(), is_kept, "{path}");
         }
     }
 }

@@ -46,6 +46,7 @@ pub mod rollback;
 mod scope;
 pub mod secrets;
 mod service;
+mod service_inputs;
 pub mod services;
 mod tree;
 
@@ -64,6 +65,7 @@ pub use plan::{DaemonPlan, Files as PlannedFiles, Plan, ServicePlan, Settings};
 pub use planner::Planner;
 pub use scope::{Names, Scope};
 pub use service::{Service, complete_bare_directories, declare, declare_directory};
+pub use service_inputs::ServiceInputs;
 
 /// The file that decides about the groups of nodes, by its path in a working copy.
 pub const CLUSTER_FILE: &str = "global/cluster.toml";
