@@ -10,7 +10,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use agent_core::Followed;
+use agent_core::{Followed, Pins};
 use ec_daemon::client::{ApiClient, Call, Incoming, escape};
 use ec_daemon::proxy;
 use ec_wire::changes::Assignment;
@@ -244,7 +244,7 @@ impl Publisher {
                 known.target.serial < target.serial || (known.target.serial == target.serial && known.timers != timers)
             });
             if is_newer {
-                *known = Some(Followed { target, timers, staying, received });
+                *known = Some(Followed { target, pins: Pins::new(), timers, staying, received });
             }
             is_newer
         });

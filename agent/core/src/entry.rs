@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant, SystemTime};
 
 use ec_wire::report::HeldService;
-use ec_wire::{StepReport, Target, Timers, Unconfirmed};
+use ec_wire::{StepReport, Timers, Unconfirmed};
 use serde::{Deserialize, Serialize};
 
 use crate::ties::Split;
-use crate::{Failure, Heads, NodeRevisions, Now, Progress};
+use crate::{Failure, Goal, Heads, NodeRevisions, Now, Progress};
 
 /// An update that may be taken back.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -20,7 +20,7 @@ pub struct Entry {
     pub(crate) has_journal: bool,
     pub from: Heads,
     pub to: Heads,
-    /// Both plans, unless they are whole.
+    /// Both plans, unless all services have `from` and `to`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) partial: Option<Sides>,
     /// Those that it affects or removes.
@@ -92,10 +92,17 @@ impl Entry {
         self.partial.as_ref().map_or_else(|| NodeRevisions::whole(self.to.clone()), |plans| plans.after.clone())
     }
 
+    /// Whether a goal has taken a service elsewhere than the update has.
+    pub(crate) fn is_pinned_away(&self, service: &str, goal: &Goal) -> bool {
+        self.after().due(service) != goal.of(service)
+    }
+
     /// Whether the cluster may still take it back.
-    pub(crate) fn is_provisional(&self, target: &Target, timers: &Timers) -> bool {
+    pub(crate) fn is_provisional(&self, goal: &Goal, timers: &Timers) -> bool {
         let is_listed = self.unconfirmed.iter().any(|one| timer(timers, &one.repo, one.revision).is_some());
-        is_listed || (self.in_rings && timers.in_rings && self.to == target.repos)
+        // The rest of a rollout goes on after a pin.
+        let is_wanted = self.services.is_empty() || self.services.iter().any(|name| !self.is_pinned_away(name, goal));
+        is_listed || (self.in_rings && timers.in_rings && self.to == goal.repos && is_wanted)
     }
 
     pub(crate) fn deadline(&self) -> Option<Instant> {

@@ -8,7 +8,7 @@ use ec_wire::{NodeFailure, ReportState, StepReport, Target};
 use serde::{Deserialize, Serialize};
 
 use crate::revisions::target_at;
-use crate::{AgentReport, Failure, Followed, Footprint, Heads, NodeRevisions, Progress, Record, WayBack};
+use crate::{AgentReport, Failure, Followed, Footprint, Goal, Heads, NodeRevisions, Progress, Record, WayBack};
 
 #[derive(Clone, Debug, Default)]
 pub struct Ledger {
@@ -55,10 +55,10 @@ impl Ledger {
     }
 
     /// Returns what the node has to run with a target. `newest` is absent on a node that follows no server now.
-    pub(crate) fn desired(&self, target: &Target, newest: Option<&Followed>) -> NodeRevisions {
+    pub(crate) fn desired(&self, goal: &Goal, newest: Option<&Followed>) -> NodeRevisions {
         match newest {
-            Some(newest) => self.way_back.running(self.accepted()).toward(&target.repos, &newest.staying),
-            None => NodeRevisions::whole(target.repos.clone()),
+            Some(newest) => goal.with_staying(&self.way_back.running(self.accepted()), &newest.staying),
+            None => goal.revisions(),
         }
     }
 
@@ -113,15 +113,18 @@ impl Ledger {
 
     /// Reports a newer target that wants the revisions that are here already, as a thaw makes one, and the end of a
     /// rollout whose revisions have failed here.
-    pub(crate) fn acknowledge(&mut self, target: &Target) {
+    pub(crate) fn acknowledge(&mut self, goal: &Goal) {
         let accepted = self.accepted();
-        if accepted.revisions != target.repos || !accepted.is_complete() {
+        if !goal.is_that_of(&accepted) || !accepted.is_complete() {
             return;
         }
+        let target = &goal.target();
+        // A report names no pins, so the failure of a goal with other pins looks like one of this goal.
+        let has_rejected_other = self.record.rejected.is_some() && self.record.rejection_of(goal).is_none();
         let Some(last) = self.record.report.as_mut().filter(|report| report.serial < target.serial) else { return };
         if last.state == ReportState::Healthy {
             last.serial = target.serial;
-        } else if last.repos != target.repos {
+        } else if last.repos != target.repos || has_rejected_other {
             self.conclude_healthy(target, String::new(), Vec::new());
         } else {
             return;

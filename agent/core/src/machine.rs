@@ -12,9 +12,9 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use config_documents::schema::downloads::Download;
 use config_documents::schema::prerequisites::User;
+use ec_wire::StepReport;
 use ec_wire::changes::{ChangesRequest, NodeChanges};
 use ec_wire::managed::Clearance;
-use ec_wire::{StepReport, Target};
 
 pub(crate) use self::context::{Account, Context, Memory, Unreported};
 use crate::work::commands::{Command, Ran};
@@ -26,7 +26,7 @@ use crate::work::prerequisites::{
 };
 use crate::work::units::{AffectedUnits, FirewallWork, UnitState, Verb};
 use crate::{
-    Entry, Halt, Heads, InstallEntry, Installation, Ledger, MachinePath, NodeRevisions, Observed, Permissions,
+    Entry, Goal, Halt, Heads, InstallEntry, Installation, Ledger, MachinePath, NodeRevisions, Observed, Permissions,
     Reverted, Service, Services, Setback, TreePath, Unmet,
 };
 
@@ -69,7 +69,7 @@ work! {
     // Questions to the servers and to the history. They change nothing that a service sees.
 
     /// Fetches the objects of a target, and finds its reverts. It is postponed if the target is outdated.
-    fn fetch(from: &NodeRevisions, to: &Target, applied_serial: u64, ways_back: &[Entry]) -> Result<Reverted, Halt>;
+    fn fetch(from: &NodeRevisions, to: &Goal, applied_serial: u64, ways_back: &[Entry]) -> Result<Reverted, Halt>;
     /// A tree that cannot be used declares nothing.
     fn read_plan(revisions: &NodeRevisions, is_managed: bool) -> Result<Arc<Services>, Halt>;
     /// A tree that cannot be used is refused.

@@ -30,7 +30,7 @@ pub struct Progress {
 
 impl Progress {
     pub fn belongs_to(&self, pending: &PendingUpdate) -> bool {
-        self.serial == pending.serial && self.to.revisions == pending.to
+        self.serial == pending.serial && self.to.revisions == pending.to && self.to.pins == pending.revisions().pins
     }
 
     /// A reboot ends the units that are not enabled yet, and loses files that are not synced. So all services load again.
@@ -78,6 +78,6 @@ impl Progress {
     }
 
     pub(crate) fn ties(&self) -> Ties<'_> {
-        Ties { running: &self.from, target: &self.to.revisions, survey: &self.survey, is_tree_ahead: false }
+        Ties { running: &self.from, target: &self.to, survey: &self.survey, is_tree_ahead: false }
     }
 }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use ec_wire::{Target, Timers};
 
-use crate::{Heads, Now};
+use crate::{Goal, Heads, Now, Pins};
 
 /// Why an attempt ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,10 +69,17 @@ pub struct Situation {
 #[derive(Clone, Debug)]
 pub struct Followed {
     pub target: Target,
+    pub pins: Pins,
     pub timers: Timers,
     /// The services that keep their revisions, if these are later than the target's.
     pub staying: BTreeSet<String>,
     pub received: Instant,
+}
+
+impl Followed {
+    pub(crate) fn goal(&self) -> Goal {
+        Goal::new(self.target.serial, self.target.repos.clone(), self.pins.clone())
+    }
 }
 
 /// What the driver has seen of the machine after a step.

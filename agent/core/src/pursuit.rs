@@ -8,17 +8,17 @@ use std::time::{Duration, Instant};
 
 use ec_wire::backoff::Backoff;
 use ec_wire::changes::{CommitEffect, WORKING_COPY};
-use ec_wire::{ReportState, StepReport, Target, Timers};
+use ec_wire::{ReportState, StepReport, Timers};
 
 use crate::ties::{Refusals, Split, Survey, Ties};
-use crate::{Entry, Failure, Followed, Heads, Ledger, NodeRevisions, Observed, Refusal, Reverted, is_owed};
+use crate::{Entry, Failure, Followed, Goal, Heads, Ledger, NodeRevisions, Observed, Refusal, Reverted, is_owed};
 
 /// The pause before the servers are asked again what ties the services. It doubles with each question without an answer.
 const BACKOFF: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(60));
 
 #[derive(Debug)]
 pub(crate) struct Pursuit {
-    pub(crate) target: Target,
+    pub(crate) goal: Goal,
     /// `None` until the target is fetched.
     pub(crate) reverted: Option<Reverted>,
     /// Oldest first.
@@ -58,9 +58,9 @@ pub(crate) enum Next {
 }
 
 impl Pursuit {
-    pub(crate) fn new(target: Target) -> Self {
+    pub(crate) fn new(goal: Goal) -> Self {
         Self {
-            target,
+            goal,
             reverted: None,
             refusals: Vec::new(),
             affected: BTreeSet::new(),
@@ -75,8 +75,8 @@ impl Pursuit {
     }
 
     /// Returns the pursuit of a target whose failure has been reported already.
-    pub(crate) fn after_rejection(target: Target, refusal: Refusal, seen: &Observed) -> Self {
-        let mut pursuit = Self::new(target);
+    pub(crate) fn after_rejection(goal: Goal, refusal: Refusal, seen: &Observed) -> Self {
+        let mut pursuit = Self::new(goal);
         pursuit.add_refusal(refusal, [], seen.tree.clone());
         pursuit.note_rejection();
         pursuit.set_survey(None, seen.now.instant);
@@ -87,14 +87,14 @@ impl Pursuit {
     pub(crate) fn next(&self, ledger: &Ledger, newest: Option<&Followed>, seen: &Observed) -> Next {
         let is_paused = self.paused_until.is_some_and(|until| seen.now.instant < until);
         let Some(reverted) = &self.reverted else { return if is_paused { Next::Wait } else { Next::Fetch } };
-        let desired = ledger.desired(&self.target, newest);
+        let desired = ledger.desired(&self.goal, newest);
         let Some(first) = self.refusals.first() else { return Next::Try(desired, Vec::new()) };
         if let Some(service) = self.needs_edits_dropped() {
             return Next::DropEdits(service);
         }
 
         let running = ledger.way_back.running(ledger.accepted());
-        let is_tree_ahead = seen.tree == self.target.repos && !running.is_empty() && seen.tree != *running.tree();
+        let is_tree_ahead = seen.tree == *self.goal.tree() && !running.is_empty() && seen.tree != *running.tree();
         let can_split = newest.is_some() && self.can_split(is_tree_ahead);
         if can_split && self.survey.is_none() && !is_paused {
             return Next::Survey;
@@ -230,7 +230,7 @@ impl Pursuit {
     }
 
     fn split(&self, running: &NodeRevisions, is_tree_ahead: bool) -> Option<Split> {
-        let ties = Ties { running, target: &self.target.repos, survey: self.survey.as_ref()?, is_tree_ahead };
+        let ties = Ties { running, target: &self.goal.revisions(), survey: self.survey.as_ref()?, is_tree_ahead };
         let split = ties.split(&self.by_service(), &self.affected)?;
         let undoes_pull = is_tree_ahead && split.revisions.held.contains_key(WORKING_COPY);
         (!undoes_pull).then_some(split)
@@ -242,8 +242,11 @@ impl Pursuit {
         let mut timers = timers.clone();
         timers.unconfirmed.retain(|one| !is_owed(one));
         let mut entries: Vec<&Entry> = ledger.way_back.entries().iter().collect();
-        entries
-            .retain(|entry| reverted.entries.contains(&entry.number) && !entry.is_provisional(&self.target, &timers));
+        entries.retain(|entry| reverted.entries.contains(&entry.number) && !entry.is_provisional(&self.goal, &timers));
+        if !self.goal.pins.is_empty() {
+            // A pin leaves most changes of the commits that it passes to their services.
+            entries.retain(|entry| reverts_any_of(entry, reverted));
+        }
         entries
     }
 
@@ -255,6 +258,11 @@ impl Pursuit {
         }
         refusal
     }
+}
+
+fn reverts_any_of(entry: &Entry, reverted: &Reverted) -> bool {
+    let reverts_tree = entry.needs_tree && !reverted.paths.is_empty();
+    reverts_tree || entry.services.iter().any(|service| reverted.services.contains_key(service))
 }
 
 /// Whether a plan holds something back that an update has changed, and that a revert changes again.

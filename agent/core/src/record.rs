@@ -4,18 +4,18 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{AgentReport, Failure, Heads, NodeRevisions};
+use crate::{AgentReport, Failure, Goal, Heads, NodeRevisions, Pins};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Record {
-    /// The last revisions that every service has accepted. Empty before the first update.
+    /// The last revisions that every service without a pin has accepted. Empty before the first update.
     #[serde(default)]
     pub applied: Heads,
     /// The serial of the target that `applied` belongs to.
     #[serde(default)]
     pub applied_serial: u64,
-    /// Present while the node has a part of a later target.
+    /// Present while the node has a part of a later target, or a pin.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub partial: Option<NodeRevisions>,
     #[serde(rename = "underway", default, skip_serializing_if = "Option::is_none")]
@@ -34,7 +34,7 @@ pub struct PendingUpdate {
     /// The target's serial.
     pub serial: u64,
     pub to: Heads,
-    /// Present if only some services get `to`.
+    /// Present unless all services get `to`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub partial: Option<NodeRevisions>,
     /// What the working copy is rolled back to when a service fails.
@@ -51,6 +51,8 @@ pub struct PendingUpdate {
 #[serde(deny_unknown_fields)]
 pub struct RejectedTarget {
     pub repos: Heads,
+    #[serde(default, skip_serializing_if = "Pins::is_empty")]
+    pub pins: Pins,
     /// True if the cause may end without a commit, as local edits do. The target is retried from time to time.
     #[serde(rename = "local_edits")]
     pub is_transient: bool,
@@ -78,11 +80,18 @@ impl Record {
 
     pub(crate) fn accept(&mut self, accepted: NodeRevisions) {
         if accepted.is_whole() {
-            self.applied = accepted.revisions;
-            self.partial = None;
-        } else {
-            self.partial = Some(accepted);
+            self.applied.clone_from(&accepted.revisions);
         }
+        self.partial = (!accepted.is_uniform()).then_some(accepted);
+    }
+
+    /// Returns the record of a goal's rejection, if it is the rejected one.
+    pub(crate) fn rejection_of(&self, goal: &Goal) -> Option<&RejectedTarget> {
+        self.rejected.as_ref().filter(|rejected| goal.wants(&rejected.repos, &rejected.pins))
+    }
+
+    pub(crate) fn reject(&mut self, goal: Goal, is_transient: bool, left_at: Heads) {
+        self.rejected = Some(RejectedTarget { repos: goal.repos, pins: goal.pins, is_transient, left_at });
     }
 }
 
@@ -105,7 +114,11 @@ mod tests {
         for (runs, common) in [(4, 4), (6, 5)] {
             let mut record = Record { applied: heads(5), ..Record::default() };
             let held = HeldService { runs: heads(runs), ..HeldService::default() };
-            record.accept(NodeRevisions { revisions: heads(7), held: [("web".to_owned(), held)].into() });
+            record.accept(NodeRevisions {
+                revisions: heads(7),
+                held: [("web".to_owned(), held)].into(),
+                pins: Pins::new(),
+            });
             assert_eq!(record.common_revisions(), heads(common));
         }
     }
@@ -122,7 +135,12 @@ mod tests {
                 services: Vec::new(),
                 failure: Some(Failure::of_commands("bad".into(), Vec::new())),
             }),
-            rejected: Some(RejectedTarget { repos: Heads::new(), is_transient: true, left_at: Heads::new() }),
+            rejected: Some(RejectedTarget {
+                repos: Heads::new(),
+                pins: Pins::new(),
+                is_transient: true,
+                left_at: Heads::new(),
+            }),
             ..Record::default()
         };
         let stored = serde_json::json!({

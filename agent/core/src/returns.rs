@@ -7,16 +7,16 @@
 //! newest or has changed what services or daemons read there. After a failure during a hold, only the failed service and its
 //! ties go back, if the servers have said what those are.
 
+use ec_wire::FailureCause;
 use ec_wire::changes::WORKING_COPY;
 use ec_wire::report::HeldService;
-use ec_wire::{FailureCause, Target};
 use serde::{Deserialize, Serialize};
 
 use crate::refusal::blame;
 use crate::revisions::revision_in;
 use crate::ties::Split;
 use crate::work::files::Compared;
-use crate::{Entry, Failure, Heads, NodeRevisions, Services};
+use crate::{Entry, Failure, Goal, Heads, NodeRevisions, Services};
 
 /// What a node says of a return that has restored its files.
 const WENT_BACK: &str = "this node went back by itself";
@@ -30,7 +30,7 @@ pub(crate) struct Return {
     pub(crate) left: Heads,
     pub(crate) moves_tree: bool,
     /// The target that is not tried again. Without one, the node waits for the cluster's decision.
-    pub(crate) rejects: Option<Target>,
+    pub(crate) rejects: Option<Goal>,
     /// The plan afterwards, on a node that takes partial updates. The record of other nodes can only say that all
     /// services have gone back, or none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -53,7 +53,7 @@ impl Return {
         accepted: &NodeRevisions,
         plan: &Services,
         failure: Failure,
-        rejects: Option<Target>,
+        rejects: Option<Goal>,
         allows_partial: bool,
     ) -> Self {
         let before = entry.before();
@@ -64,7 +64,7 @@ impl Return {
         } else {
             entry.needs_tree && is_earlier(before.tree(), accepted.tree())
         };
-        let is_partial = allows_partial || entry.partial.is_some() || !accepted.is_whole();
+        let is_partial = allows_partial || entry.partial.is_some() || !accepted.is_uniform();
         let partial = if !is_partial {
             None
         } else if moves_tree && is_newest {
@@ -93,7 +93,7 @@ impl Return {
         accepted: &NodeRevisions,
         rest: &Split,
         failure: Failure,
-        target: Target,
+        goal: Goal,
     ) -> Self {
         let rest = rest.revisions.clone();
         let stays = |name: &String| rest.of(name) == accepted.of(name);
@@ -105,7 +105,7 @@ impl Return {
             failure,
             left: accepted.revisions.clone(),
             moves_tree: rest.tree() != accepted.tree(),
-            rejects: Some(target),
+            rejects: Some(goal),
             partial: Some(rest),
             spared: Some(spared),
             is_new: true,

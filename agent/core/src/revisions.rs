@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ec_wire::changes::{WORKING_COPY, is_later};
+use ec_wire::changes::WORKING_COPY;
 use ec_wire::report::{HeldService, Partial};
 use ec_wire::{GLOBAL, Head, Target};
 use serde::{Deserialize, Serialize};
@@ -10,15 +10,20 @@ use serde::{Deserialize, Serialize};
 /// Revision and commit by repository.
 pub type Heads = BTreeMap<String, Head>;
 
+/// By service: the revisions that the servers give it instead of those of the rest. The working copy is [`WORKING_COPY`].
+pub type Pins = BTreeMap<String, Heads>;
+
 /// Revision numbers by repository.
 pub type Revisions = BTreeMap<String, u64>;
 
 /// The revisions that the files of a node come from.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeRevisions {
-    /// Those of all services that are not held. Empty on a new node.
+    /// Those of all services that are neither pinned nor held. Empty on a new node.
     pub revisions: Heads,
-    /// The services that run other revisions, by name: they have failed, wait, or [stay](HeldService::stays).
+    #[serde(default, skip_serializing_if = "Pins::is_empty")]
+    pub pins: Pins,
+    /// The services that do not run what is due for them, by name: they have failed, wait, or [stay](HeldService::stays).
     /// The working copy is among them as [`WORKING_COPY`].
     pub held: BTreeMap<String, HeldService>,
 }
@@ -26,11 +31,17 @@ pub struct NodeRevisions {
 impl NodeRevisions {
     /// Lets all services run the same revisions.
     pub fn whole(revisions: Heads) -> Self {
-        Self { revisions, held: BTreeMap::new() }
+        Self { revisions, ..Self::default() }
     }
 
+    /// Whether each service runs what is due for it.
     pub fn is_whole(&self) -> bool {
         self.held.is_empty()
+    }
+
+    /// Whether all services run the same revisions.
+    pub(crate) fn is_uniform(&self) -> bool {
+        self.is_whole() && self.pins.is_empty()
     }
 
     /// Whether no service has failed or waits.
@@ -48,19 +59,6 @@ impl NodeRevisions {
         self.held.keys().filter(|name| !self.holds_back(name))
     }
 
-    /// Returns what a node that runs these revisions has to run with a target. No service gets a revision that way
-    /// which neither it nor the target has.
-    pub(crate) fn toward(&self, target: &Heads, staying: &BTreeSet<String>) -> Self {
-        let mut desired = Self::whole(target.clone());
-        for name in staying {
-            let runs = with_entries_of(self.of(name), target);
-            if is_later(&runs, target) {
-                desired.held.insert(name.clone(), HeldService { runs, ..HeldService::default() });
-            }
-        }
-        desired
-    }
-
     /// Whether the node has never accepted anything.
     pub fn is_empty(&self) -> bool {
         self.revisions.is_empty()
@@ -73,7 +71,17 @@ impl NodeRevisions {
 
     /// Returns the revisions of a service. They are empty if it was never installed.
     pub fn of(&self, service: &str) -> &Heads {
-        self.held.get(service).map_or(&self.revisions, |held| &held.runs)
+        self.held.get(service).map_or(self.due(service), |held| &held.runs)
+    }
+
+    /// Returns the revisions that a service would have if it were not held.
+    pub fn due(&self, service: &str) -> &Heads {
+        self.pins.get(service).unwrap_or(&self.revisions)
+    }
+
+    /// Returns each service that does not run the revisions of the rest, with those that it runs.
+    pub fn others(&self) -> BTreeMap<&String, &Heads> {
+        self.pins.iter().chain(self.held.iter().map(|(name, held)| (name, &held.runs))).collect()
     }
 
     /// Returns the revisions of the working copy.
@@ -84,7 +92,7 @@ impl NodeRevisions {
     /// Returns each set of revisions that something runs, once.
     pub fn distinct(&self) -> Vec<&Heads> {
         let mut found: Vec<&Heads> = Vec::new();
-        for heads in [&self.revisions].into_iter().chain(self.held.values().map(|held| &held.runs)) {
+        for heads in [&self.revisions].into_iter().chain(self.others().into_values()) {
             if !heads.is_empty() && !found.contains(&heads) {
                 found.push(heads);
             }
@@ -92,11 +100,16 @@ impl NodeRevisions {
         found
     }
 
-    /// Returns the revisions before and after, for each service that either side holds and for all others.
-    pub(crate) fn moves_to<'a>(&'a self, other: &'a Self) -> Vec<(&'a Heads, &'a Heads)> {
-        let names: BTreeSet<&String> = self.held.keys().chain(other.held.keys()).collect();
+    /// Returns each pair of revisions that a service has before and after, once.
+    pub fn moves_to<'a>(&'a self, other: &'a Self) -> Vec<(&'a Heads, &'a Heads)> {
+        let names: BTreeSet<&String> = self.others().into_keys().chain(other.others().into_keys()).collect();
         let mut moves = vec![(&self.revisions, &other.revisions)];
-        moves.extend(names.into_iter().map(|name| (self.of(name), other.of(name))));
+        for name in names {
+            let one = (self.of(name), other.of(name));
+            if !moves.contains(&one) {
+                moves.push(one);
+            }
+        }
         moves
     }
 

@@ -51,7 +51,8 @@ pub(crate) struct Split {
 pub(crate) struct Ties<'a> {
     /// What the services run now.
     pub(crate) running: &'a NodeRevisions,
-    pub(crate) target: &'a Heads,
+    /// What is [due](NodeRevisions::due) for them.
+    pub(crate) target: &'a NodeRevisions,
     pub(crate) survey: &'a Survey,
     /// An operator has moved the working copy to the target. A service that is blocked by edits does not move it back.
     pub(crate) is_tree_ahead: bool,
@@ -61,9 +62,9 @@ pub(crate) struct Ties<'a> {
 pub(crate) type Refusals<'a> = BTreeMap<String, &'a Refusal>;
 
 /// Returns the question for all commits between the target and anything that the node runs.
-pub(crate) fn request(running: &NodeRevisions, target: &Heads) -> ChangesRequest {
-    let mut request = ChangesRequest { from: target.clone(), to: target.clone() };
-    for (repo, head) in running.distinct().into_iter().flatten() {
+pub(crate) fn request(running: &NodeRevisions, target: &NodeRevisions) -> ChangesRequest {
+    let mut request = ChangesRequest { from: target.revisions.clone(), to: target.revisions.clone() };
+    for (repo, head) in running.distinct().into_iter().chain(target.pins.values()).flatten() {
         if request.from.get(repo).is_none_or(|lowest| head.revision < lowest.revision) {
             request.from.insert(repo.clone(), head.clone());
         }
@@ -91,7 +92,7 @@ impl Ties<'_> {
         let tree_cause = causes.remove(WORKING_COPY).or_else(|| causes.values().next().filter(|_| !has_gain).cloned());
         // A service without changes runs the target as much as its accepted plan.
         causes.retain(|name, _| refusals.contains_key(name) || self.has_changes(name, affected, commits));
-        if let Some(cause) = tree_cause.filter(|_| self.running.tree() != self.target) {
+        if let Some(cause) = tree_cause.filter(|_| self.running.tree() != self.target.due(WORKING_COPY)) {
             causes.insert(WORKING_COPY.to_owned(), cause);
         }
         // Nothing waits for a service that moves. That would be an interim, and no interim follows a refusal.
@@ -101,7 +102,7 @@ impl Ties<'_> {
             }
         }
         let held = causes.into_iter().map(|(name, cause)| (name.clone(), self.held(&name, cause, refusals))).collect();
-        let revisions = NodeRevisions { revisions: self.target.clone(), held };
+        let revisions = NodeRevisions { held, ..self.target.clone() };
         Some(Split { revisions, has_gain, held_commits: held_commits.into_iter().cloned().collect() })
     }
 
@@ -184,13 +185,14 @@ impl Ties<'_> {
 
     /// Whether a commit changes a service on its way to the target.
     fn lacks(&self, name: &str, commit: &CommitEffect) -> bool {
-        commit.services.contains(name) && self.runs(name).is_some_and(|runs| commit.lies_between(runs, self.target))
+        commit.services.contains(name)
+            && self.runs(name).is_some_and(|runs| commit.lies_between(runs, self.target.due(name)))
     }
 
     /// Whether a commit has yet to reach the node. One that changes no service only has to reach the working copy.
     fn is_waiting(&self, commit: &CommitEffect) -> bool {
         if commit.services.is_empty() {
-            return commit.lies_between(self.running.tree(), self.target);
+            return commit.lies_between(self.running.tree(), self.target.due(WORKING_COPY));
         }
         commit.services.iter().any(|name| self.lacks(name, commit))
     }
@@ -246,7 +248,7 @@ mod tests {
         let cause = NodeFailure { service: Some(failed.to_owned()), ..FailureCause::Change.into() };
         let refusal = Refusal::new("no".into(), cause);
         let refusals = &BTreeMap::from([(failed.to_owned(), &refusal)]);
-        let target = &heads(1 + survey.changes.commits.as_ref().unwrap().len() as u64);
+        let target = &NodeRevisions::whole(heads(1 + survey.changes.commits.as_ref().unwrap().len() as u64));
         Ties { running, target, survey, is_tree_ahead: false }
             .split(refusals, &BTreeSet::new())
             .unwrap()
@@ -285,7 +287,7 @@ mod tests {
             let running = &NodeRevisions::whole(heads(1));
             let ties = Ties {
                 running,
-                target: &heads(1 + commits.len() as u64),
+                target: &NodeRevisions::whole(heads(1 + commits.len() as u64)),
                 survey: &survey(commits),
                 is_tree_ahead: false,
             };

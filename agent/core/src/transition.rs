@@ -100,7 +100,7 @@ impl Transition {
         let Self { from, to, is_partial, .. } = self;
         if *is_partial {
             let mut stopped = to.held.iter().filter(|(name, _)| !from.held.contains_key(*name));
-            return stopped.any(|(_, held)| !held.runs.is_empty() && held.runs != from.revisions);
+            return stopped.any(|(name, held)| !held.runs.is_empty() && held.runs != *from.due(name));
         }
         !to.is_empty() && !to.runs_like(from)
     }
@@ -108,7 +108,7 @@ impl Transition {
     /// Returns the target that the commands of one service are told about.
     pub(crate) fn target_of(&self, service: &str) -> Target {
         let heads = self.to.of(service);
-        target_at(self.serial, if heads.is_empty() { &self.from.revisions } else { heads })
+        target_at(self.serial, if heads.is_empty() { self.from.due(service) } else { heads })
     }
 }
 

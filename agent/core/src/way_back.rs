@@ -7,14 +7,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use ec_wire::{StepReport, Target, Timers, Unconfirmed};
+use ec_wire::{StepReport, Timers, Unconfirmed};
 use serde::{Deserialize, Serialize};
 
 use crate::entry::{Deadline, Entry, Sides, timer, verified_by};
 use crate::returns::Return;
 use crate::revisions::{revision_in, with_entries_of};
 use crate::ties::Split;
-use crate::{Followed, Heads, NodeRevisions, Now};
+use crate::{Followed, Goal, Heads, NodeRevisions, Now};
 
 /// How long after the cluster's deadline a node goes back that hears no leader. A cluster that works has sent its revert
 /// by then.
@@ -99,12 +99,12 @@ impl WayBack {
         if !in_rings && unconfirmed.is_empty() {
             return None;
         }
-        let is_whole = from.is_whole() && to.is_whole();
+        let is_uniform = from.is_uniform() && to.is_uniform();
         Some(Entry {
             number: self.entries.iter().map(|entry| entry.number + 1).max().unwrap_or(1),
             from: from.revisions.clone(),
             to: to.revisions.clone(),
-            partial: (!is_whole).then(|| Sides { before: from.clone(), after: to.clone() }),
+            partial: (!is_uniform).then(|| Sides { before: from.clone(), after: to.clone() }),
             services: Vec::new(),
             stopped: Vec::new(),
             reverted: Vec::new(),
@@ -170,8 +170,8 @@ impl WayBack {
     }
 
     /// Drops what has become final, or was reverted, now that the node has tried this target.
-    pub(crate) fn release(&mut self, target: &Target, timers: &Timers) {
-        self.entries.retain(|entry| entry.is_provisional(target, timers));
+    pub(crate) fn release(&mut self, goal: &Goal, timers: &Timers) {
+        self.entries.retain(|entry| entry.is_provisional(goal, timers));
         for entry in &mut self.entries {
             entry.unconfirmed.retain(|deadline| timer(timers, &deadline.repo, deadline.revision).is_some());
         }
@@ -260,6 +260,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use std::time::SystemTime;
 
+    use ec_wire::Target;
     use ec_wire::report::HeldService;
 
     use super::*;
@@ -275,7 +276,13 @@ mod tests {
     fn unconfirmed(remaining_ms: Option<u64>, received: Instant) -> Followed {
         let unconfirmed = vec![Unconfirmed { repo: "default".into(), revision: 5, remaining_ms }];
         let target = Target { serial: 1, repos: heads(5), frozen: Vec::new() };
-        Followed { target, timers: Timers { unconfirmed, ..Timers::default() }, staying: BTreeSet::new(), received }
+        Followed {
+            target,
+            pins: BTreeMap::new(),
+            timers: Timers { unconfirmed, ..Timers::default() },
+            staying: BTreeSet::new(),
+            received,
+        }
     }
 
     fn forked() -> BTreeSet<String> {
@@ -308,7 +315,7 @@ mod tests {
         let mut restarted: WayBack = serde_json::from_value(serde_json::to_value(&way_back).unwrap()).unwrap();
         restarted.resume_timers(Now { wall: now.wall + Duration::from_secs(100), ..now });
         assert!(restarted.overdue(at(829)).is_none() && restarted.overdue(at(830)).is_some());
-        restarted.release(&first.target, &Timers::default());
+        restarted.release(&first.goal(), &Timers::default());
         assert_eq!(restarted.deadline(), None);
     }
 

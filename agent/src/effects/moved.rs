@@ -59,8 +59,8 @@ fn moved_record(former: &Record, subcluster: &str) -> Option<Record> {
 fn rename_plan(plan: Option<&mut NodeRevisions>, subcluster: &str) {
     let Some(plan) = plan else { return };
     rename(&mut plan.revisions, subcluster);
-    for held in plan.held.values_mut() {
-        rename(&mut held.runs, subcluster);
+    for heads in plan.pins.values_mut().chain(plan.held.values_mut().map(|held| &mut held.runs)) {
+        rename(heads, subcluster);
     }
 }
 

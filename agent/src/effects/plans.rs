@@ -112,8 +112,8 @@ impl Effects {
         mut plan: Arc<Services>,
         revisions: &NodeRevisions,
     ) -> Result<Arc<Services>, UpdaterError> {
-        for (name, held) in &revisions.held {
-            let former = self.usable_plan_at(&held.runs).await?.unwrap_or_else(|| self.plans.local_plan());
+        for (name, runs) in revisions.others() {
+            let former = self.usable_plan_at(runs).await?.unwrap_or_else(|| self.plans.local_plan());
             plan = Arc::new(plan.with_held(name, &former));
         }
         Ok(plan)

@@ -4,11 +4,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use agent_core::{Entry, Halt, Heads, NodeRevisions, Reverted};
+use agent_core::{Entry, Goal, Halt, Heads, NodeRevisions, Reverted};
 use config_documents::recipes::system;
 use config_plan::{Change, PlanError, Planner};
 use ec_client::update::{self, UpdateError};
-use ec_wire::Target;
 use ec_wire::error::Chain;
 use ec_wire::managed::{Clearance, ClearanceRequest, FirstFacts};
 use ec_wire::sync::blocking;
@@ -26,7 +25,7 @@ impl Effects {
     pub(super) async fn fetch(
         &mut self,
         from: &NodeRevisions,
-        to: &Target,
+        to: &Goal,
         applied_serial: u64,
         ways_back: &[Entry],
         servers: &impl Servers,
@@ -34,13 +33,16 @@ impl Effects {
         if !self.is_current(from, to, applied_serial, servers).await? {
             return Err(Halt::Postponed(OUTDATED_PAUSE));
         }
-        let targets = update::targets_of(&self.tree.wc, &to.repos).map_err(UpdaterError::from)?;
-        if !servers.fetch(&self.tree.wc, &targets).await.map_err(UpdaterError::from)? {
-            return Err(Halt::Interrupted);
+        let to = to.revisions();
+        for heads in to.distinct() {
+            let targets = update::targets_of(&self.tree.wc, heads).map_err(UpdaterError::from)?;
+            if !servers.fetch(&self.tree.wc, &targets).await.map_err(UpdaterError::from)? {
+                return Err(Halt::Interrupted);
+            }
         }
         tracing::debug!("fetched the target's objects");
         fault::point("agent.fetched");
-        Ok(self.reverted(from, &to.repos, ways_back, servers).await?)
+        Ok(self.reverted(from, &to, ways_back, servers).await?)
     }
 
     pub(super) async fn clearance(&self, repos: Heads, servers: &impl Servers) -> Result<Clearance, UpdaterError> {
@@ -53,7 +55,7 @@ impl Effects {
     async fn is_current(
         &self,
         from: &NodeRevisions,
-        to: &Target,
+        to: &Goal,
         applied_serial: u64,
         servers: &impl Servers,
     ) -> Result<bool, UpdaterError> {

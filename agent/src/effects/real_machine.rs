@@ -13,7 +13,7 @@ use agent_core::work::prerequisites::{
 };
 use agent_core::work::units::{AffectedUnits, FirewallWork, UnitState, Verb};
 use agent_core::{
-    Entry, Halt, Heads, InstallEntry, Installation, Ledger, Machine, MachinePath, NodeRevisions, Now, Observed,
+    Entry, Goal, Halt, Heads, InstallEntry, Installation, Ledger, Machine, MachinePath, NodeRevisions, Now, Observed,
     Permissions, Reverted, Service, Services, Setback, TreePath, Unmet,
 };
 use agent_machine::directories;
@@ -25,7 +25,7 @@ use ec_daemon::control::Parts;
 use ec_wire::changes::{ChangesRequest, NodeChanges};
 use ec_wire::managed::Clearance;
 use ec_wire::sync::locked;
-use ec_wire::{ServiceHealth, StepReport, Target};
+use ec_wire::{ServiceHealth, StepReport};
 
 use super::driver::{Servers, store_and_report};
 use super::stored::LedgerFiles;
@@ -103,7 +103,7 @@ impl<S: Servers> Machine for RealMachine<'_, S> {
     async fn fetch(
         &mut self,
         from: &NodeRevisions,
-        to: &Target,
+        to: &Goal,
         applied_serial: u64,
         ways_back: &[Entry],
     ) -> Result<Reverted, Halt> {

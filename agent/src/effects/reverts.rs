@@ -1,7 +1,7 @@
 //! What reverts change between the accepted plan and a target.
 //!
 //! The servers decide which revisions are reverts. They are asked only if a commit's message calls it one, so other
-//! updates wait for no further request. A target with a lower revision, as after a rollout has stopped, is a revert too.
+//! updates wait for no further request. A target or a pin with a lower revision is a revert too.
 //! So is the loss of commits in a restore, but not what has been committed since.
 //!
 //! Invariant: a revert counts only for the services whose own plans it changes, and only if they ran what it undoes.
@@ -39,27 +39,28 @@ impl Effects {
     pub(super) async fn reverted(
         &mut self,
         accepted: &NodeRevisions,
-        target: &Heads,
+        desired: &NodeRevisions,
         ways_back: &[Entry],
         servers: &impl Servers,
     ) -> Result<Reverted, UpdaterError> {
         let mut reverted = Reverted::default();
         let mut all_paths = BTreeSet::new();
-        for runs in accepted.distinct() {
+        for (runs, target) in accepted.moves_to(desired) {
+            let moves = |name: &str| accepted.of(name) == runs && desired.of(name) == target;
             for undoing in undoings(&self.tree, runs, target, servers).await? {
                 if undoing.is_fork {
                     reverted.forked.insert(undoing.repo.clone());
                 }
                 let paths = self.tree.changed_paths(&undoing.before, &undoing.after)?;
                 for (name, change) in self.changed_services(&undoing.before, &undoing.after).await? {
-                    if accepted.of(&name) == runs {
+                    if moves(&name) {
                         let revert = reverted.services.entry(name).or_default();
                         revert.files.extend(change.files);
                         revert.withdraws |= change.withdraws;
                         revert.migrations.extend(change.migrations);
                     }
                 }
-                if accepted.of(WORKING_COPY) == runs {
+                if moves(WORKING_COPY) {
                     reverted.paths.extend(paths.iter().cloned());
                 }
                 all_paths.extend(paths);

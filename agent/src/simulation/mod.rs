@@ -184,6 +184,13 @@ fn is_noticed(promise: Promise) {
 }
 
 #[test]
+fn pin_moves_only_its_service() {
+    for seed in [0, 2] {
+        assert_eq!(World::follow_a_pin(seed), Ok(()), "{seed}");
+    }
+}
+
+#[test]
 fn staying_service_goes_back_with_its_own_revert() {
     assert_eq!(World::revert_what_stays(), Ok(()));
 }

@@ -13,7 +13,7 @@
 use std::collections::BTreeSet;
 
 use ec_wire::changes::WORKING_COPY;
-use ec_wire::{FailureCause, ReportState, StepReport, Target};
+use ec_wire::{FailureCause, ReportState, StepReport};
 
 use super::Agenda;
 use super::chores::Settled;
@@ -23,9 +23,8 @@ use crate::machine::Context;
 use crate::pursuit::{Next, Pursuit};
 use crate::refusal::{blame, failed_step};
 use crate::returns::{self, Return};
-use crate::revisions::target_at;
 use crate::ties::Split;
-use crate::{Entry, Failure, Followed, Halt, Refusal, Reverted, Setback, Situation, steps};
+use crate::{Entry, Failure, Followed, Goal, Halt, Pins, Refusal, Reverted, Setback, Situation, steps};
 
 /// What holds from the beginning of an attempt to its rest.
 pub(super) struct Attempt<'a> {
@@ -34,7 +33,7 @@ pub(super) struct Attempt<'a> {
     pub(super) situation: Situation,
     pub(super) update: UpdateSoFar,
     /// Chosen once, because that of a manual node would change with a rollback.
-    target: Option<Target>,
+    goal: Option<Goal>,
     has_asked_for_objects: bool,
     is_tidy: bool,
     has_recovered: bool,
@@ -70,7 +69,7 @@ impl<'a> Attempt<'a> {
             agenda,
             situation,
             update,
-            target: None,
+            goal: None,
             has_asked_for_objects: false,
             is_tidy: false,
             has_recovered: false,
@@ -92,7 +91,7 @@ impl<'a> Attempt<'a> {
     async fn take_turn(&mut self) -> Result<Turn, Halt> {
         if self.has_lost_tree() && !std::mem::replace(&mut self.has_asked_for_objects, true) {
             let Some(newest) = &self.situation.newest else { return Ok(Turn::NothingDue) };
-            self.fetch(&newest.target.clone()).await?;
+            self.fetch(&newest.goal()).await?;
         } else if let Some(returning) = self.cx.ledger.way_back.returning().cloned() {
             self.go_back(returning).await?;
         } else if let Some(pending) = self.cx.ledger.record.pending.clone() {
@@ -109,21 +108,21 @@ impl<'a> Attempt<'a> {
         } else if self.cx.ledger.way_back.stays_back(self.situation.newest.as_ref().map(|newest| &newest.timers)) {
             return Ok(Turn::NothingDue);
         } else if self.watch_hold().await? == Turn::NothingDue {
-            return self.follow_target().await;
+            return self.follow_goal().await;
         }
         Ok(Turn::Acted)
     }
 
-    async fn follow_target(&mut self) -> Result<Turn, Halt> {
-        let Some(target) = self.target() else { return Ok(Turn::NothingDue) };
+    async fn follow_goal(&mut self) -> Result<Turn, Halt> {
+        let Some(goal) = self.goal() else { return Ok(Turn::NothingDue) };
         if self.pursue().await? == Turn::Acted {
             return Ok(Turn::Acted);
         }
-        if self.is_repair_due(&target) {
+        if self.is_repair_due(&goal) {
             self.repair().await?;
             return Ok(Turn::Acted);
         }
-        self.note_tried(&target);
+        self.note_tried(&goal);
         self.recover().await
     }
 
@@ -133,7 +132,7 @@ impl<'a> Attempt<'a> {
         self.cx.seen.tree.is_empty() && self.cx.ledger.footprint.is_active && !self.cx.ledger.is_between_updates()
     }
 
-    async fn fetch(&mut self, to: &Target) -> Result<Reverted, Halt> {
+    async fn fetch(&mut self, to: &Goal) -> Result<Reverted, Halt> {
         let cx = &mut self.cx;
         let ways_back = cx.ledger.way_back.entries().to_vec();
         cx.make_durable_unless_returning()?;
@@ -171,34 +170,38 @@ impl<'a> Attempt<'a> {
     /// A canary has to stay healthy for as long as its ring holds.
     async fn watch_hold(&mut self) -> Result<Turn, Halt> {
         let is_verify_due = std::mem::take(&mut self.agenda.is_verify_due);
-        let Some(Followed { target, timers, .. }) = self.situation.newest.clone() else { return Ok(Turn::NothingDue) };
+        let Some(newest) = self.situation.newest.clone() else { return Ok(Turn::NothingDue) };
+        let goal = newest.goal();
         let accepted = self.cx.ledger.accepted();
-        let is_its = |entry: &&Entry| entry.in_rings && entry.to == target.repos && entry.to == accepted.revisions;
+        let is_its = |entry: &&Entry| entry.in_rings && entry.to == goal.repos && entry.to == accepted.revisions;
         let entries: Vec<Entry> = self.cx.ledger.way_back.entries().iter().filter(is_its).cloned().collect();
         let mut failing = self.cx.seen.failing.clone();
         failing.retain(|name, _| self.cx.memory.plan.get(name).is_none_or(|service| !service.health_depends_on_users));
-        if timers.hold_ms.is_some() {
+        if newest.timers.hold_ms.is_some() {
             for entry in entries.iter().rev() {
+                let mut failing = failing.clone();
+                failing.retain(|name, _| !entry.is_pinned_away(name, &goal));
                 let Some((service, reason)) = entry.broken_service(&failing) else { continue };
                 // What has come after an interim goes back before it.
                 let first = if entry.after().is_interim() { entries.last().unwrap_or(entry) } else { entry };
-                self.fail_in_hold(first.clone(), target, failed_health(service, reason));
+                self.fail_in_hold(first.clone(), goal, failed_health(service, reason));
                 return Ok(Turn::Acted);
             }
         }
         match entries.last() {
-            Some(entry) if is_verify_due => self.verify_again(entry, target).await,
+            Some(entry) if is_verify_due => self.verify_again(entry, goal).await,
             _ => Ok(Turn::NothingDue),
         }
     }
 
-    async fn verify_again(&mut self, entry: &Entry, target: Target) -> Result<Turn, Halt> {
+    async fn verify_again(&mut self, entry: &Entry, goal: Goal) -> Result<Turn, Halt> {
         // A released agent has left the verified services only in its report.
         let reported = self.cx.ledger.record.report.as_ref().map(|report| verified_by(&report.steps));
-        let Some(services) = entry.verified.clone().or(reported) else { return Ok(Turn::NothingDue) };
-        let accepted = steps::read_accepted(&mut self.cx, target.serial).await?;
-        match steps::verify_again(&mut self.cx, &accepted, &services, &target).await {
-            Err(Setback::Failed(failure)) => self.fail_in_hold(entry.clone(), target, *failure),
+        let Some(mut services) = entry.verified.clone().or(reported) else { return Ok(Turn::NothingDue) };
+        services.retain(|name| !entry.is_pinned_away(name, &goal));
+        let accepted = steps::read_accepted(&mut self.cx, goal.serial).await?;
+        match steps::verify_again(&mut self.cx, &accepted, &services, &goal.target()).await {
+            Err(Setback::Failed(failure)) => self.fail_in_hold(entry.clone(), goal, *failure),
             // It had failed for a moment.
             Ok(()) if !self.cx.account.reports.is_empty() => self.cx.ledger.publish(),
             other => unless_halted(other)?,
@@ -206,27 +209,27 @@ impl<'a> Attempt<'a> {
         Ok(Turn::Acted)
     }
 
-    fn fail_in_hold(&mut self, entry: Entry, target: Target, mut failure: Failure) {
+    fn fail_in_hold(&mut self, entry: Entry, goal: Goal, mut failure: Failure) {
         failure.message.insert_str(0, "during the hold, ");
         let refusal = Refusal { state: ReportState::Failed, ..failure.clone().into() };
         let mut changed = self.cx.memory.plan.services().to_vec();
         changed.retain(|service| entry.services.contains(&service.name));
         self.cx.memory.failed_plans.remember(&refusal, &changed, &self.cx.ledger.accepted());
         // If the rollout goes on without this node, its other services get their changes again.
-        self.agenda.pursuit = Some(Pursuit::after_rejection(target.clone(), refusal, &self.cx.seen));
+        self.agenda.pursuit = Some(Pursuit::after_rejection(goal.clone(), refusal, &self.cx.seen));
         match entry.without(&failure, &self.cx.ledger.accepted()) {
-            Some(rest) => self.begin_partial_return(entry, &rest, failure, target),
-            None => self.begin_return(entry, failure, Some(target)),
+            Some(rest) => self.begin_partial_return(entry, &rest, failure, goal),
+            None => self.begin_return(entry, failure, Some(goal)),
         }
     }
 
-    fn begin_partial_return(&mut self, entry: Entry, rest: &Split, failure: Failure, rejects: Target) {
+    fn begin_partial_return(&mut self, entry: Entry, rest: &Split, failure: Failure, rejects: Goal) {
         tracing::warn!(why = failure.message, "rolling some services back to an earlier state");
         let returning = Return::of_part(entry, &self.cx.ledger.accepted(), rest, failure, rejects);
         self.cx.ledger.way_back.begin_partial_return(returning, rest);
     }
 
-    fn begin_return(&mut self, entry: Entry, failure: Failure, rejects: Option<Target>) {
+    fn begin_return(&mut self, entry: Entry, failure: Failure, rejects: Option<Goal>) {
         tracing::warn!(why = failure.message, "rolling back to an earlier state");
         let allows_partial = self.agenda.pursuit.as_ref().is_some_and(Pursuit::allows_partial);
         let returning =
@@ -235,41 +238,41 @@ impl<'a> Attempt<'a> {
     }
 
     /// Returns the target of this attempt. When it is chosen, its pursuit begins if the node lacks it.
-    fn target(&mut self) -> Option<Target> {
-        if let Some(target) = &self.target {
-            return Some(target.clone());
+    fn goal(&mut self) -> Option<Goal> {
+        if let Some(goal) = &self.goal {
+            return Some(goal.clone());
         }
-        let target = self.choose_target()?;
-        self.agenda.pursuit.take_if(|pursuit| pursuit.target.repos != target.repos);
+        let goal = self.choose_goal()?;
+        self.agenda.pursuit.take_if(|pursuit| !pursuit.goal.wants(&goal.repos, &goal.pins));
         if let Some(pursuit) = &mut self.agenda.pursuit {
-            pursuit.target.clone_from(&target);
-        } else if self.needs_update(&target) {
-            tracing::debug!(serial = target.serial, "a new target");
-            if self.has_rejected(&target) {
+            pursuit.goal.clone_from(&goal);
+        } else if self.needs_update(&goal) {
+            tracing::debug!(serial = goal.serial, "a new target");
+            if self.cx.ledger.record.rejection_of(&goal).is_some() {
                 self.agenda.forget_failures(self.cx.ledger, self.cx.memory);
             }
-            self.agenda.pursuit = Some(Pursuit::new(target.clone()));
+            self.agenda.pursuit = Some(Pursuit::new(goal.clone()));
         }
-        self.target = Some(target.clone());
-        Some(target)
+        self.goal = Some(goal.clone());
+        Some(goal)
     }
 
-    /// With `autoupdate = false` the target is whatever the working copy was moved to by hand.
-    fn choose_target(&self) -> Option<Target> {
+    /// With `autoupdate = false` the goal is whatever the working copy was moved to by hand.
+    fn choose_goal(&self) -> Option<Goal> {
         let Situation { newest, has_waited, .. } = &self.situation;
         if let Some(newest) = self.followed() {
-            let mut target = newest.target.clone();
-            // A working copy that stays has commits which were taken back.
-            let accepted = self.cx.ledger.accepted();
-            let is_tree_staying = accepted.staying().any(|name| name == WORKING_COPY);
-            target.keep_frozen(if is_tree_staying { &accepted.revisions } else { &self.cx.seen.tree });
-            return Some(target);
+            // The working copy says what the node has, unless it is pinned, or stays with commits that were taken back.
+            let mut current = self.cx.ledger.accepted();
+            if !current.pins.contains_key(WORKING_COPY) && !current.staying().any(|name| name == WORKING_COPY) {
+                current.revisions.clone_from(&self.cx.seen.tree);
+            }
+            return Some(Goal::with_frozen(&newest.target, &newest.pins, &current));
         }
         // Without a server the installed files follow what is here.
         let is_offline = self.agenda.is_install_due && *has_waited;
         let serial = newest.as_ref().map_or(self.cx.ledger.record.applied_serial, |newest| newest.target.serial);
         ((self.cx.memory.settings.is_manual || is_offline) && !self.cx.seen.tree.is_empty())
-            .then(|| target_at(serial, &self.cx.seen.tree))
+            .then(|| Goal::new(serial, self.cx.seen.tree.clone(), Pins::new()))
     }
 
     /// Returns what the servers have said, unless only an operator moves this node.
@@ -278,18 +281,18 @@ impl<'a> Attempt<'a> {
     }
 
     /// False when the node has this target, or when the target was rejected and nothing has changed since.
-    pub(super) fn needs_update(&self, target: &Target) -> bool {
+    pub(super) fn needs_update(&self, goal: &Goal) -> bool {
         let record = &self.cx.ledger.record;
         let accepted = record.accepted();
-        let desired = self.cx.ledger.desired(target, self.followed());
+        let desired = self.cx.ledger.desired(goal, self.followed());
         // With the same revisions and a new serial, the servers take a service back that has stayed so far.
-        let is_untried = record.report.as_ref().is_none_or(|report| report.serial < target.serial);
+        let is_untried = record.report.as_ref().is_none_or(|report| report.serial < goal.serial);
         if is_untried && accepted.staying().any(|name| !desired.held.contains_key(name)) {
             return true;
         }
-        if let Some(rejected) = record.rejected.as_ref().filter(|rejected| rejected.repos == target.repos) {
+        if let Some(rejected) = record.rejection_of(goal) {
             // An operator who moves the working copy to a rejected target asks for another try.
-            return self.cx.seen.tree == target.repos && rejected.left_at != target.repos;
+            return self.cx.seen.tree == *goal.tree() && rejected.left_at != *goal.tree();
         }
         match &record.partial {
             _ if accepted == desired => self.cx.seen.tree != *desired.tree() || self.agenda.is_install_due,
@@ -301,42 +304,38 @@ impl<'a> Attempt<'a> {
         }
     }
 
-    fn has_rejected(&self, target: &Target) -> bool {
-        self.cx.ledger.record.rejected.as_ref().is_some_and(|rejected| rejected.repos == target.repos)
-    }
-
     /// Takes the next action for the target, unless it has been pursued as far as is possible now.
     async fn pursue(&mut self) -> Result<Turn, Halt> {
         let Some(pursuit) = &self.agenda.pursuit else { return Ok(Turn::NothingDue) };
-        let target = pursuit.target.clone();
+        let goal = pursuit.goal.clone();
         match pursuit.next(self.cx.ledger, self.followed(), &self.cx.seen) {
-            Next::Fetch => self.pursuit().reverted = Some(self.fetch(&target).await?),
+            Next::Fetch => self.pursuit().reverted = Some(self.fetch(&goal).await?),
             Next::DropEdits(service) => self.drop_edits(service).await?,
             Next::Survey => {
-                let survey = steps::survey(&mut self.cx, &target.repos, &target.repos).await?;
+                let survey = steps::survey(&mut self.cx, &goal.revisions(), &goal.revisions()).await?;
                 let now = self.cx.seen.now.instant;
                 self.pursuit().set_survey(survey, now);
             }
-            Next::Try(revisions, held_commits) => self.update(target.serial, revisions, &held_commits).await?,
+            Next::Try(revisions, held_commits) => self.update(goal.serial, revisions, &held_commits).await?,
             Next::Accept(revisions) => {
-                self.accept(target.serial, revisions, Vec::new(), Vec::new());
+                self.accept(goal.serial, revisions, Vec::new(), Vec::new());
                 // Only the servers' list of commits has said that no other file changes.
                 self.agenda.is_install_due = true;
                 self.settle(Settled::Rejected).await?;
             }
             Next::GoBack(entry, failure) => {
-                let desired = self.cx.ledger.desired(&target, self.followed());
+                let desired = self.cx.ledger.desired(&goal, self.followed());
                 if desired.is_whole() {
-                    self.begin_return(*entry, failure, Some(target));
+                    self.begin_return(*entry, failure, Some(goal));
                 } else {
                     let rest = returns::sparing(&entry, &self.cx.ledger.accepted(), &desired);
-                    self.begin_partial_return(*entry, &rest, failure, target);
+                    self.begin_partial_return(*entry, &rest, failure, goal);
                 }
                 self.pursuit().note_return();
             }
             Next::Reject(refusal) => {
                 self.pursuit().note_rejection();
-                self.reject(&target, refusal).await?;
+                self.reject(&goal, refusal).await?;
             }
             Next::Wait => return Ok(Turn::NothingDue),
             Next::End => {
@@ -358,9 +357,10 @@ impl<'a> Attempt<'a> {
     }
 
     /// Whether the installed files have to be compared with the accepted plan, because no update has done that.
-    fn is_repair_due(&self, target: &Target) -> bool {
+    fn is_repair_due(&self, goal: &Goal) -> bool {
         let accepted = self.cx.ledger.accepted();
-        let is_behind = !accepted.is_whole() || (self.has_rejected(target) && accepted.revisions != target.repos);
+        let is_rejected = self.cx.ledger.record.rejection_of(goal).is_some();
+        let is_behind = !accepted.is_uniform() || (is_rejected && !goal.is_that_of(&accepted));
         // After going back, the accepted revisions may have what was taken back.
         let is_known = !accepted.is_empty() && self.cx.ledger.way_back.running(accepted.clone()) == accepted;
         let has_gone_back = !self.cx.ledger.way_back.went_back().is_empty();
@@ -368,14 +368,14 @@ impl<'a> Attempt<'a> {
     }
 
     /// Records that the node has done all that it can for a target.
-    fn note_tried(&mut self, target: &Target) {
+    fn note_tried(&mut self, goal: &Goal) {
         if !self.cx.memory.settings.is_manual {
-            self.cx.ledger.acknowledge(target);
+            self.cx.ledger.acknowledge(goal);
         }
         // A pursuit that has not seen the target's reverts may still need a way back.
         let is_tried = self.agenda.pursuit.as_ref().is_none_or(|pursuit| pursuit.reverted.is_some());
         if is_tried && let Some(newest) = &self.situation.newest {
-            self.cx.ledger.way_back.release(&newest.target, &newest.timers);
+            self.cx.ledger.way_back.release(&newest.goal(), &newest.timers);
         }
     }
 

@@ -101,7 +101,7 @@ impl Attempt<'_> {
     /// Whether no update is due, and none can be taken back.
     fn is_at_rest(&self) -> bool {
         let Some(newest) = &self.situation.newest else { return false };
-        let is_due = !self.cx.memory.settings.is_manual && self.needs_update(&newest.target);
+        let is_due = !self.cx.memory.settings.is_manual && self.needs_update(&newest.goal());
         !is_due && self.cx.ledger.way_back.entries().is_empty()
     }
 

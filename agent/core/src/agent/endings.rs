@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ec_wire::{FailureCause, ReportState, StepReport, Target};
+use ec_wire::{FailureCause, ReportState, StepReport};
 
 use super::attempt::Attempt;
 use super::chores::Settled;
@@ -10,7 +10,7 @@ use crate::pursuit::{Pursuit, describe};
 use crate::revisions::target_at;
 use crate::steps::{self, Loaded, Plans, Restored};
 use crate::transition::{Course, Transition};
-use crate::{Failure, Halt, NodeRevisions, PendingUpdate, Refusal, RejectedTarget, Services, Setback};
+use crate::{Failure, Goal, Halt, NodeRevisions, PendingUpdate, Refusal, Services, Setback};
 
 impl Attempt<'_> {
     pub(super) async fn end_update(&mut self, transition: Transition, loaded: Loaded) -> Result<(), Halt> {
@@ -74,19 +74,18 @@ impl Attempt<'_> {
         if !is_transient {
             self.cx.memory.retry_pause = None;
         }
-        self.cx.ledger.record.rejected =
-            Some(RejectedTarget { repos: accepted.revisions.clone(), is_transient, left_at: accepted.tree().clone() });
+        self.cx.ledger.record.reject(Goal::of_revisions(serial, &accepted), is_transient, accepted.tree().clone());
         let (state, failure) = pursuit.account(&accepted, steps);
         self.cx.ledger.conclude(&target, state, failure);
     }
 
     /// Records that a target is not tried again until it changes.
-    pub(super) async fn reject(&mut self, target: &Target, refusal: Refusal) -> Result<(), Halt> {
+    pub(super) async fn reject(&mut self, goal: &Goal, refusal: Refusal) -> Result<(), Halt> {
         let Refusal { failure, state, is_transient, .. } = refusal;
-        tracing::warn!(serial = target.serial, why = failure.message, "the target is rejected until it changes");
+        tracing::warn!(serial = goal.serial, why = failure.message, "the target is rejected until it changes");
         let left_at = self.pursuit().left_at.clone();
-        self.cx.ledger.record.rejected = Some(RejectedTarget { repos: target.repos.clone(), is_transient, left_at });
-        self.cx.ledger.conclude(target, state, failure);
+        self.cx.ledger.record.reject(goal.clone(), is_transient, left_at);
+        self.cx.ledger.conclude(&goal.target(), state, failure);
         self.settle(Settled::Rejected).await
     }
 
@@ -103,7 +102,7 @@ impl Attempt<'_> {
 
     /// Notes that an update has compared the files of all services that it does not hold.
     fn note_installed(&mut self, accepted: &NodeRevisions) {
-        self.agenda.planned_at = accepted.is_whole().then(|| accepted.revisions.clone());
+        self.agenda.planned_at = accepted.is_uniform().then(|| accepted.revisions.clone());
         self.agenda.is_install_due &= !accepted.is_whole();
         self.cx.memory.repaired.retain(|name| accepted.held.contains_key(name));
     }
@@ -126,7 +125,7 @@ impl Attempt<'_> {
             self.accept(target.serial, accepted, Vec::new(), Vec::new());
         } else {
             self.record_revisions(&accepted);
-            self.cx.ledger.acknowledge(&target);
+            self.cx.ledger.acknowledge(&Goal::of_revisions(target.serial, &accepted));
         }
         self.cx.ledger.review_guess();
         self.settle(Settled::Unchanged).await
@@ -191,20 +190,20 @@ impl Attempt<'_> {
         self.cx.ledger.end_update();
         let accepted = self.cx.ledger.accepted();
         self.cx.ledger.way_back.settle(&accepted);
+        let goal = Goal::of_revisions(pending.serial, &pending.revisions());
         let Some(failure) = pending.failure else { return Ok(()) };
         if self.update.is_repair {
             return self.end_repair(Settled::Rejected).await;
         }
 
         let refusal = self.refusal_after_rollback(plans, restored, failure);
-        if self.agenda.pursuit.as_ref().is_some_and(|pursuit| pursuit.target.repos == pending.to) {
+        if self.agenda.pursuit.as_ref().is_some_and(|pursuit| pursuit.goal.wants(&goal.repos, &goal.pins)) {
             self.add_refusal(refusal, &plans.transition, restored);
             return Ok(());
         }
         // An earlier attempt has begun the update. Its failure is reported without waiting for a server.
-        let target = target_at(pending.serial, &pending.to);
-        self.agenda.pursuit = Some(Pursuit::after_rejection(target.clone(), refusal.clone(), &self.cx.seen));
-        self.reject(&target, refusal).await
+        self.agenda.pursuit = Some(Pursuit::after_rejection(goal.clone(), refusal.clone(), &self.cx.seen));
+        self.reject(&goal, refusal).await
     }
 
     /// Makes the rest of the update the pending one.
@@ -224,7 +223,7 @@ impl Attempt<'_> {
         {
             held.reason.clone_from(&refusal.failure.message);
         }
-        if self.agenda.pursuit.as_ref().is_some_and(|pursuit| pursuit.target.repos == pending.to) {
+        if self.agenda.pursuit.as_ref().is_some_and(|pursuit| pursuit.goal.is_that_of(&pending.revisions())) {
             self.update.tried.retain(|name| rest.held.contains_key(name));
             self.add_refusal(refusal, &plans.transition, restored);
         }
@@ -284,12 +283,12 @@ impl Attempt<'_> {
 
         let record = &mut self.cx.ledger.record;
         record.accept(returning.revisions());
-        let about = returning.rejects.clone().unwrap_or_else(|| target_at(record.applied_serial, &returning.left));
-        record.rejected = returning.rejects.map(|target| RejectedTarget {
-            repos: target.repos,
-            is_transient: false,
-            left_at: self.cx.seen.tree.clone(),
-        });
+        let about =
+            returning.rejects.as_ref().map_or_else(|| target_at(record.applied_serial, &returning.left), Goal::target);
+        record.rejected = None;
+        if let Some(goal) = returning.rejects {
+            record.reject(goal, false, self.cx.seen.tree.clone());
+        }
         self.cx.ledger.conclude(&about, ReportState::Failed, failure);
         self.cx.ledger.way_back.end_return();
         self.settle(Settled::Rejected).await

@@ -84,7 +84,7 @@ impl Attempt<'_> {
             self.agenda.transition(self.cx.ledger, Course::Resume, pending.serial, pending.revisions());
         let mut reports = Vec::new();
         transition.services = pending.services;
-        if let Some(pursuit) = self.agenda.pursuit.as_ref().filter(|pursuit| pursuit.target.repos == pending.to) {
+        if let Some(pursuit) = self.agenda.pursuit.as_ref().filter(|pursuit| pursuit.goal.is_that_of(&transition.to)) {
             transition.reverted = pursuit.reverted.clone().unwrap_or_default();
         }
         if let Some(progress) = &self.cx.ledger.progress {
@@ -227,7 +227,7 @@ impl Agenda {
             course,
             serial,
             is_install_due: self.is_install_due,
-            is_limited: from.is_whole() && to.is_whole() && self.planned_at.as_ref() == Some(&from.revisions),
+            is_limited: from.is_uniform() && to.is_uniform() && self.planned_at.as_ref() == Some(&from.revisions),
             guards_all: !ledger.way_back.went_back().is_empty(),
             from,
             to,

@@ -90,7 +90,9 @@ async fn choose_next(cx: &mut Context<'_>, trial: &mut Trial) -> Result<Next, Ha
         return Ok(Next::Refuse(trial.all_failures()));
     }
     if trial.survey.is_none() {
-        let survey = steps::survey(cx, &trial.committed, &trial.edited).await?;
+        let committed = NodeRevisions::whole(trial.committed.clone());
+        let edited = NodeRevisions::whole(trial.edited.clone());
+        let survey = steps::survey(cx, &committed, &edited).await?;
         let changed = cx.changed_services(&trial.committed, &trial.edited).await?;
         if let Some(survey) = survey {
             trial.set_survey(survey, changed);
@@ -117,7 +119,7 @@ impl Trial {
 
     fn next(&self, running: &NodeRevisions) -> Next {
         let Some(survey) = &self.survey else { return Next::Refuse(self.all_failures()) };
-        let ties = Ties { running, target: &self.edited, survey, is_tree_ahead: false };
+        let ties = Ties { running, target: &NodeRevisions::whole(self.edited.clone()), survey, is_tree_ahead: false };
         let Some(split) = ties.split(&self.by_service(), &self.affected) else {
             return Next::Refuse(self.all_failures());
         };

@@ -10,9 +10,9 @@ use std::task::{Context, Poll, Waker};
 use async_trait::async_trait;
 use config_documents::schema::downloads::Download;
 use config_documents::schema::prerequisites::User;
+use ec_wire::StepReport;
 use ec_wire::changes::{ChangesRequest, NodeChanges};
 use ec_wire::managed::Clearance;
-use ec_wire::{StepReport, Target};
 
 use super::Promise;
 use super::history::{heads, number};
@@ -27,7 +27,7 @@ use crate::work::prerequisites::{
 };
 use crate::work::units::{AffectedUnits, FirewallWork, UnitState, Verb};
 use crate::{
-    AgentReport, Entry, Halt, Heads, InstallEntry, Installation, Ledger, MachinePath, NodeRevisions, Observed,
+    AgentReport, Entry, Goal, Halt, Heads, InstallEntry, Installation, Ledger, MachinePath, NodeRevisions, Observed,
     Permissions, Reverted, Service, Services, Setback, TreePath, Unmet,
 };
 
@@ -95,17 +95,11 @@ impl crate::Host for Driver<'_> {
 
 #[async_trait(?Send)]
 impl crate::Machine for Driver<'_> {
-    async fn fetch(
-        &mut self,
-        from: &NodeRevisions,
-        to: &Target,
-        _: u64,
-        ways_back: &[Entry],
-    ) -> Result<Reverted, Halt> {
+    async fn fetch(&mut self, from: &NodeRevisions, to: &Goal, _: u64, ways_back: &[Entry]) -> Result<Reverted, Halt> {
         if self.is_cut_off {
             return Err(Halt::Interrupted);
         }
-        Ok(self.servers.history.reverted(from, number(&to.repos), ways_back))
+        Ok(self.servers.history.reverted(from, &to.revisions(), ways_back))
     }
 
     async fn read_plan(&mut self, revisions: &NodeRevisions, is_managed: bool) -> Result<Arc<Services>, Halt> {

@@ -138,8 +138,8 @@ impl History {
 
     pub(super) fn plan(&self, revisions: &NodeRevisions) -> Arc<Services> {
         let mut plan = Arc::clone(&self.at(number(&revisions.revisions)).plan);
-        for (name, held) in &revisions.held {
-            plan = Arc::new(plan.with_held(name, &self.at(number(&held.runs)).plan));
+        for (name, runs) in revisions.others() {
+            plan = Arc::new(plan.with_held(name, &self.at(number(runs)).plan));
         }
         plan
     }
@@ -152,27 +152,36 @@ impl History {
         (number(&request.from) + 1..=number(&request.to)).map(effect).collect()
     }
 
-    pub(super) fn reverted(&self, accepted: &NodeRevisions, target: u64, ways_back: &[Entry]) -> Reverted {
+    pub(super) fn reverted(&self, accepted: &NodeRevisions, desired: &NodeRevisions, ways_back: &[Entry]) -> Reverted {
         let mut reverted = Reverted::default();
-        for revision in 1..=target {
-            let Some(after) = self.at(revision).restores else { continue };
-            for name in self.changed(revision - 1, revision) {
-                let runs = number(accepted.of(name));
-                if runs <= after || runs >= revision {
+        for name in SERVICES {
+            for (before, after, restored) in self.undoings(number(accepted.of(name)), number(desired.of(name))) {
+                if !self.changed(before, after).contains(&name) {
                     continue;
                 }
                 let revert = reverted.services.entry(name.to_owned()).or_default();
                 revert.files.insert(MachinePath::new(format!("/etc/{name}/file")));
-                revert.withdraws |= !self.part(revision, name).is_declared;
-                revert.migrations.extend(&self.migrations(revision, name) - &self.migrations(revision - 1, name));
+                revert.withdraws |= !self.part(after, name).is_declared;
+                revert.migrations.extend(&self.migrations(after, name) - &self.migrations(before, name));
                 reverted.paths.insert(TreePath::new(format!("default/{name}")));
-                reverted.after.insert(REPO.into(), after);
-                let has_changed =
-                    |entry: &&Entry| self.changed(number(entry.before().of(name)), number(&entry.to)).contains(&name);
+                reverted.after.insert(REPO.into(), restored);
+                let has_changed = |entry: &&Entry| {
+                    self.changed(number(entry.before().of(name)), number(entry.after().due(name))).contains(&name)
+                };
                 reverted.entries.extend(ways_back.iter().filter(has_changed).map(|entry| entry.number));
             }
         }
         reverted
+    }
+
+    /// Returns the steps from `runs` to `due` that undo something of `runs`: the revisions before and after each, and the one
+    /// that it restores.
+    fn undoings(&self, runs: u64, due: u64) -> Vec<(u64, u64, u64)> {
+        if due < runs {
+            return vec![(runs, due, due)];
+        }
+        let reverts = (runs + 1..=due).filter_map(|at| Some((at - 1, at, self.at(at).restores?)));
+        reverts.filter(|(_, _, restored)| *restored < runs).collect()
     }
 
     fn migrations(&self, revision: u64, service: &str) -> BTreeSet<Migration> {
@@ -180,11 +189,11 @@ impl History {
         service.map(|service| Migration::all_of(&service.prerequisites)).unwrap_or_default()
     }
 
-    /// Whether a revert after the first revision brings a release of `b` back, by undoing a commit up to that revision.
-    pub(super) fn restores_release(&self, runs: u64, release: u64) -> bool {
+    /// Whether the way from `runs` to `due` brings a release of `b` back, by undoing something of `runs`.
+    pub(super) fn restores_release(&self, runs: u64, due: u64, release: u64) -> bool {
         let release_at = |revision| self.part(revision, "b").release;
-        let undoes = |at: u64| self.at(at).restores.is_some_and(|after| after < runs);
-        (runs + 1..=self.head()).any(|at| undoes(at) && release_at(at) == release && release_at(at - 1) != release)
+        let mut undoings = self.undoings(runs, due).into_iter();
+        undoings.any(|(before, after, _)| release_at(after) == release && release_at(before) != release)
     }
 
     pub(super) fn removal(&self, service: &str, at: u64) -> Removal {

@@ -1,6 +1,6 @@
 //! The core against a machine in memory, under seeded random events.
 //!
-//! Teams commit good and bad changes and revert them ([`history`]). The node gets them one by one or in batches, and its
+//! Teams commit good and bad changes and revert them ([`history`]), and the servers pin services. The node gets them one by one or in batches, and its
 //! agent is killed before or after any step, also by a reboot ([`world`]). The [`machine`] has files, packages, releases, a user, units
 //! and set-up commands. The [`promises`] are checked after every event. To see that this notices, each is also broken on purpose, in
 //! what the core is told.
@@ -45,6 +45,8 @@ enum Promise {
     Canary,
     /// A new release is migrated once, and none that a rollback or a revert brings back.
     Migrated,
+    /// A pinned service loads nothing but the files of its pin, and its earlier ones if those fail.
+    Pinned,
 }
 
 /// A promise that was broken, and how.
@@ -55,7 +57,8 @@ const EVENTS: usize = 12;
 
 fn play(seed: u64, broken: Option<Promise>) -> Result<(), (Promise, String)> {
     let mut world = World::new(seed, broken);
-    let played = (0..EVENTS).try_for_each(|_| world.step()).and_then(|()| world.finish());
+    let played =
+        (0..EVENTS).try_for_each(|_| world.step()).and_then(|()| world.play_pins()).and_then(|()| world.finish());
     played.map_err(|(promise, how)| (promise, format!("{how}\n{}", world.story.join("\n"))))
 }
 
@@ -82,11 +85,11 @@ fn promises_hold_for_many_seeds() {
 #[test]
 fn every_broken_promise_is_noticed() {
     use Promise::{
-        Alone, Canary, Checked, Completed, LastFile, LoadedOnce, Migrated, NotRepeated, Plan, Revert, Shown, WayBack,
+        Alone, Canary, Checked, Completed, LastFile, LoadedOnce, Migrated, NotRepeated, Pinned, Plan, Revert, Shown,
+        WayBack,
     };
-    for promise in
-        [LoadedOnce, LastFile, Checked, Completed, Plan, Revert, Alone, NotRepeated, Shown, WayBack, Canary, Migrated]
-    {
+    let of_services = [LoadedOnce, LastFile, Checked, Completed, Plan, Revert, Alone, NotRepeated];
+    for promise in of_services.into_iter().chain([Shown, WayBack, Canary, Migrated, Pinned]) {
         let is_noticed = |seed| play(seed, Some(promise)).is_err_and(|(noticed, _)| noticed == promise);
         assert!((0..SEEDS).any(is_noticed), "{promise:?}");
     }

@@ -102,13 +102,16 @@ impl World {
 
     fn check_report(&self, accepted: &NodeRevisions) -> Checked {
         let report = self.report.as_ref().unwrap();
-        let is_at_target = accepted.is_whole() && number(&accepted.revisions) == self.history.head();
+        let is_at_target =
+            accepted.is_whole() && SERVICES.iter().all(|name| number(accepted.of(name)) == self.due(name));
         let is_healthy = report.state == ReportState::Healthy;
         let shown = accepted.partial().filter(|_| self.broken != Some(Promise::Shown));
         let shown = match shown {
-            Some(partial) => NodeRevisions { revisions: partial.revisions, held: partial.held },
+            Some(partial) => NodeRevisions { held: partial.held, ..NodeRevisions::whole(partial.revisions) },
             None => NodeRevisions::whole(if is_healthy { report.repos.clone() } else { report.runs.clone() }),
         };
+        // The servers know the pins of the target that the report is about.
+        let shown = NodeRevisions { pins: accepted.pins.clone(), ..shown };
         let is_right = SERVICES.iter().all(|name| self.part_in(&shown, name) == self.part_in(accepted, name));
         // An interim of a repository that keeps its services together is no part of reports.
         let is_right = is_right || accepted.is_interim();
@@ -119,7 +122,7 @@ impl World {
     }
 
     fn check_last_file(&self, name: &str, before: &NodeRevisions, accepted: &NodeRevisions) -> Checked {
-        let head = self.history.head();
+        let head = self.due(name);
         let target = self.history.part(head, name);
         if self.part_in(before, name).planned().is_none() || !target.is_declared || target.file.is_some() {
             return Ok(());
@@ -137,7 +140,7 @@ impl World {
         let how = || format!("{name} has loaded {loads:?} on the way from {before:?} to {accepted:?}");
         let former = self.part_in(before, name);
         let present = self.part_in(accepted, name);
-        if former == self.history.part(self.history.head(), name) {
+        if former == self.history.part(self.due(name), name) {
             // A package that a failed revert has brought back leaves again. Its removal may break the service, as its first
             // one might have. So that service is loaded and verified, with the file that it has.
             let has_removed = self.machine.removed.iter().any(|package| remover_of(package) == name);
@@ -161,7 +164,7 @@ impl World {
         let running = |revisions| Some(self.part_in(revisions, "b")).filter(|part| part.planned().is_some());
         let former = running(before).map(|part| part.release);
         let is_new = |release: &u64| {
-            former != Some(*release) && !self.history.restores_release(number(before.of("b")), *release)
+            former != Some(*release) && !self.history.restores_release(number(before.of("b")), self.due("b"), *release)
         };
         require(migrations.iter().all(is_new), Promise::Migrated, how)?;
         let Some(present) = running(accepted).map(|part| part.release).filter(is_new) else { return Ok(()) };
@@ -173,7 +176,7 @@ impl World {
     fn check_alone(&self, name: &str, before: &NodeRevisions, accepted: &NodeRevisions) -> Checked {
         let head = self.history.head();
         let has_flaw = |name: &&str| {
-            let target = self.history.part(head, name);
+            let target = self.history.part(self.due(name), name);
             let is_emptied = target.is_declared && target.file.is_none();
             is_emptied || target.planned().is_some_and(|text| text.flaw.is_some() || self.unhealthy.contains(&text))
         };
@@ -183,19 +186,19 @@ impl World {
             held.extend(held.contains("a").then_some("d"));
             for revision in 1..=head {
                 let mut waiting = self.history.changed(revision - 1, revision);
-                waiting.retain(|name| number(before.of(name)) < revision);
+                waiting.retain(|name| (number(before.of(name)) < revision) != (self.due(name) < revision));
                 if waiting.iter().any(|name| held.contains(name)) {
                     held.extend(waiting);
                 }
             }
         }
-        let has_arrived = self.history.changed(number(accepted.of(name)), head).iter().all(|other| *other != name);
+        let has_arrived =
+            self.history.changed(number(accepted.of(name)), self.due(name)).iter().all(|other| *other != name);
         require(has_arrived || held.contains(name), Promise::Alone, || format!("{name} stays behind: {accepted:?}"))
     }
 
     fn check_repetition(&mut self, name: &str, has_crashed: bool) -> Checked {
-        let head = self.history.head();
-        let part = self.history.part(head, name);
+        let part = self.history.part(self.due(name), name);
         self.costly.retain(|(other, known)| other != name || *known == part);
         let Some(text) = part.planned() else { return Ok(()) };
         let commands = match text.flaw {

@@ -1,11 +1,12 @@
 //! One node, its servers, and the events that happen to them.
 
+mod pins;
 mod releases;
 mod removals;
 mod returns;
 mod trials;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant, SystemTime};
 
 use ec_wire::{ReportState, Target, Timers, Unconfirmed};
@@ -15,7 +16,10 @@ use super::history::{Flaw, History, Part, REPO, SERVICES, Text, heads};
 use super::machine::{Machine, Servers};
 use super::promises::require;
 use super::{Checked, Promise};
-use crate::{Agent, AgentReport, Followed, GRACE, Heads, Host as _, Ledger, Now, Observed, Settings, Situation};
+use crate::{
+    Agent, AgentReport, Followed, GRACE, Heads, Host as _, Ledger, NodeRevisions, Now, Observed, Pins, Settings,
+    Situation,
+};
 
 const CONFIRMATION: Duration = Duration::from_secs(60);
 
@@ -35,6 +39,10 @@ pub(super) struct World {
     pub(super) unhealthy: Vec<Text>,
     /// The node has taken a change back by itself, and has not had a target since.
     pub(super) has_gone_back: bool,
+    /// By service: the revision that it gets instead of the newest.
+    pub(super) pins: BTreeMap<&'static str, u64>,
+    /// The revisions that the node has had whole. Only those become pins.
+    stable: Vec<u64>,
     newest: Option<Followed>,
     now: Now,
     failing: Option<&'static str>,
@@ -62,6 +70,8 @@ impl World {
             costly: Vec::new(),
             unhealthy: Vec::new(),
             has_gone_back: false,
+            pins: BTreeMap::new(),
+            stable: Vec::new(),
             newest: None,
             now: Now { instant: Instant::now(), wall: SystemTime::UNIX_EPOCH },
             failing: None,
@@ -84,6 +94,7 @@ impl World {
 
     /// Corrects all mistakes. The node must then get the newest revision.
     pub(super) fn finish(&mut self) -> Checked {
+        self.pins.clear();
         let good = Some(Text { id: self.history.head() + 1, flaw: None });
         let parts = SERVICES.map(|name| (name, Part { file: good, ..self.newest_part(name) }));
         self.record(&parts, None);
@@ -155,9 +166,8 @@ impl World {
     /// Gives the node the newest revision, and kills its agent up to so many times.
     fn deliver(&mut self, timers: Timers, crashes: usize) -> Checked {
         let revision = self.history.head();
-        let target = Target { serial: revision, repos: heads(revision), frozen: Vec::new() };
-        self.newest = Some(Followed { target, timers, staying: Default::default(), received: self.now.instant });
-        self.story.push(format!("the node gets r{revision}"));
+        self.send_target(timers);
+        self.story.push(format!("the node gets r{revision}, with the pins {:?}", self.pins));
         if self.broken == Some(Promise::NotRepeated) {
             self.agent.retry_failed();
         }
@@ -170,8 +180,23 @@ impl World {
             self.agent.retry_blocked();
             self.attempt(false, 0);
         }
+        if self.agent.ledger.accepted() == NodeRevisions::whole(heads(revision)) {
+            self.stable.push(revision);
+        }
+        self.check_pins(&before)?;
         self.check_state()?;
         self.check_update(&before, has_crashed)
+    }
+
+    /// The serial grows with each change of the target.
+    fn send_target(&mut self, timers: Timers) {
+        let repos = heads(self.history.head());
+        let pins = if self.broken == Some(Promise::Pinned) { Pins::new() } else { self.sent_pins() };
+        let last = self.newest.take();
+        let is_same = last.as_ref().is_some_and(|last| last.target.repos == repos && last.pins == pins);
+        let serial = last.map_or(0, |last| last.target.serial) + u64::from(!is_same);
+        let target = Target { serial, repos, frozen: Vec::new() };
+        self.newest = Some(Followed { target, pins, timers, staying: BTreeSet::new(), received: self.now.instant });
     }
 
     /// The node accepts a change, and then has to take it back by itself: after its deadline, or during its hold.

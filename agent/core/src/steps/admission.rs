@@ -3,13 +3,14 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use ec_wire::changes::WORKING_COPY;
 use ec_wire::{FailureCause, ReportState, epoch};
 
 use super::{Plans, plans, upkeep};
 use crate::machine::Context;
 use crate::transition::Transition;
 use crate::work::files::FileWork;
-use crate::{Halt, Refusal, Setback};
+use crate::{Goal, Halt, Refusal, Setback};
 
 /// Between attempts while the node waits for the servers, for another program or for an operator.
 pub(super) const PAUSE: Duration = Duration::from_secs(3);
@@ -49,7 +50,7 @@ async fn report_fetch(cx: &mut Context<'_>, transition: &Transition) -> Result<(
 /// whatever becomes of them.
 async fn check_out_early(cx: &mut Context<'_>, plans: &Plans) -> Result<(), Halt> {
     let is_read = plans.from.services().iter().any(|service| !service.paths.is_empty());
-    let heads = &plans.transition.to.revisions;
+    let heads = plans.transition.to.due(WORKING_COPY);
     if !cx.memory.settings.is_managed || !plans.transition.from.is_empty() || is_read || cx.seen.tree == *heads {
         return Ok(());
     }
@@ -88,21 +89,28 @@ pub(super) async fn ask_for_clearance(cx: &mut Context<'_>, plans: &Plans) -> Re
         return Ok(Cleared::Anew { is_final: true });
     }
 
-    let clearance = cx.clearance(heads).await?;
+    // Each service is judged at the revisions that it gets.
     let mut paths = BTreeSet::new();
-    for file in &clearance.unreviewed {
-        if file.service.as_ref().is_none_or(|service| uses_new_files(cx, plans, service, is_all_new)) {
-            paths.insert(file.path.as_str());
+    let mut is_final = true;
+    for heads in Goal::of_revisions(transition.serial, &transition.to).revisions().distinct() {
+        let clearance = cx.clearance(heads).await?;
+        is_final &= clearance.is_final;
+        for file in clearance.unreviewed {
+            let is_used =
+                |name: &String| transition.to.due(name) == heads && uses_new_files(cx, plans, name, is_all_new);
+            if file.service.as_ref().is_none_or(is_used) {
+                paths.insert(file.path);
+            }
         }
     }
     if !paths.is_empty() {
         return Err(await_review(cx, transition, &paths));
     }
-    Ok(Cleared::Anew { is_final: clearance.is_final || !is_all_new })
+    Ok(Cleared::Anew { is_final: is_final || !is_all_new })
 }
 
-fn await_review(cx: &mut Context<'_>, transition: &Transition, paths: &BTreeSet<&str>) -> Setback {
-    let named = paths.iter().take(NAMED).copied().collect::<Vec<_>>().join(", ");
+fn await_review(cx: &mut Context<'_>, transition: &Transition, paths: &BTreeSet<String>) -> Setback {
+    let named = paths.iter().take(NAMED).cloned().collect::<Vec<_>>().join(", ");
     let more = if paths.len() > NAMED { format!(" and {} more", paths.len() - NAMED) } else { String::new() };
     let why = format!(
         "waits for `eccfg service accept {}`: its services would use files that were last changed without control: \
@@ -157,7 +165,7 @@ pub(super) async fn choose_removals(cx: &mut Context<'_>, plans: &Plans, cleared
     footprint.retired.clear();
 
     for old in plans.from.managed().filter(|old| old.retires && plans.to.get(&old.name).is_none()) {
-        let continues = cx.continues(transition.from.of(&old.name), &transition.to.revisions).await?;
+        let continues = cx.continues(transition.from.of(&old.name), transition.to.due(&old.name)).await?;
         retire(cx, transition, old.name.clone(), continues);
     }
     Ok(())

@@ -126,16 +126,16 @@ pub(super) fn layers(cx: &Context<'_>, transition: &Transition) -> Layers {
         undone.paths.extend(revert.files.iter().cloned());
         undone.services.insert(name.clone());
     }
-    let is_untouched = |runs: &Heads| match course {
+    let is_untouched = |name: &str, runs: &Heads| match course {
         // A service that is held at the target's revisions has failed with the machine's own declaration.
-        Course::Repair => runs.is_empty() || *runs == to.revisions,
+        Course::Repair => runs.is_empty() || runs == to.due(name),
         Course::Restore => runs.is_empty(),
         _ => true,
     };
     let forwarded = transition.forwarded();
     let held = to.held.iter().filter(|(name, _)| !forwarded.contains(name));
     Layers {
-        untouched: held.filter(|(_, held)| is_untouched(&held.runs)).map(|(name, _)| name.clone()).collect(),
+        untouched: held.filter(|(name, held)| is_untouched(name, &held.runs)).map(|(name, _)| name.clone()).collect(),
         is_limited: transition.is_limited,
         only_lost: *course == Course::Restore,
         is_hypothetical: *course == Course::Trial,
@@ -300,7 +300,7 @@ pub(crate) fn pending_update(transition: &Transition, services: Vec<String>, tre
     PendingUpdate {
         serial: *serial,
         to: to.revisions.clone(),
-        partial: (!to.is_whole()).then(|| to.clone()),
+        partial: (!to.is_uniform()).then(|| to.clone()),
         from: if from.is_empty() { tree.clone() } else { from.tree().clone() },
         services,
         failure: None,

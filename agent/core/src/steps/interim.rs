@@ -51,7 +51,7 @@ async fn changed_ancestors(
     for name in candidates {
         let runs = plans.transition.from.of(&name);
         let is_new = runs.is_empty() || plans.from.get(&name).is_none();
-        if is_new || cx.changed_services(runs, &plans.transition.to.revisions).await?.contains(&name) {
+        if is_new || cx.changed_services(runs, plans.transition.to.due(&name)).await?.contains(&name) {
             changed.insert(name);
         }
     }
@@ -77,7 +77,7 @@ fn choose(
             others.extend(plans.from.managed().cloned());
         }
         // The working copy waits, unless an earlier service reads it or an operator has moved it. Its readers follow it.
-        let is_moved = cx.seen.tree == plans.transition.to.revisions;
+        let is_moved = cx.seen.tree == *plans.transition.to.due(WORKING_COPY);
         let moves_tree =
             is_moved || others.iter().any(|other| earlier.contains(&other.name) && !other.paths.is_empty());
         others.retain(|other| !earlier.contains(&other.name) && (other.paths.is_empty() || !moves_tree));

@@ -9,7 +9,7 @@ use crate::machine::Context;
 use crate::revisions::revision_in;
 use crate::ties::{self, ServiceTies, Survey};
 use crate::transition::Transition;
-use crate::{Footprint, Halt, Heads, NodeRevisions, Progress, Services};
+use crate::{Footprint, Halt, NodeRevisions, Progress, Services};
 
 /// Lets the services of an update fail one by one, if the servers allow that. Without their answer, all are one group.
 pub(super) async fn ask(cx: &mut Context<'_>, change: &Change<'_>) -> Result<Option<Progress>, Halt> {
@@ -21,7 +21,7 @@ pub(super) async fn ask(cx: &mut Context<'_>, change: &Change<'_>) -> Result<Opt
         return Ok(None);
     }
     let from = cx.ledger.way_back.running(transition.from.clone());
-    let changes = cx.changes(&ties::request(&from, &transition.to.revisions)).await?;
+    let changes = cx.changes(&ties::request(&from, &transition.to)).await?;
     let Some(changes) = changes.filter(|changes| changes.partial && changes.commits.is_some()) else { return Ok(None) };
 
     let mut survey = survey_of(changes, &change.plans.from, &change.plans.to, &cx.ledger.footprint);
@@ -46,9 +46,13 @@ pub(super) async fn ask(cx: &mut Context<'_>, change: &Change<'_>) -> Result<Opt
 
 /// Finds out what ties the services of the accepted plan and of a target. The servers are asked for the commits up to
 /// `committed`. Returns `None` if none has answered.
-pub(crate) async fn survey(cx: &mut Context<'_>, committed: &Heads, target: &Heads) -> Result<Option<Survey>, Halt> {
+pub(crate) async fn survey(
+    cx: &mut Context<'_>,
+    committed: &NodeRevisions,
+    target: &NodeRevisions,
+) -> Result<Option<Survey>, Halt> {
     let accepted = super::read_accepted(cx, cx.ledger.record.applied_serial).await?.to;
-    let desired = cx.read_plan(&NodeRevisions::whole(target.clone()), cx.memory.settings.is_managed).await?;
+    let desired = cx.read_plan(target, cx.memory.settings.is_managed).await?;
     let running = cx.ledger.way_back.running(cx.ledger.accepted());
     let changes = cx.changes(&ties::request(&running, committed)).await?;
     Ok(changes.map(|changes| survey_of(changes, &accepted, &desired, &cx.ledger.footprint)))

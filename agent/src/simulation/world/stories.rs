@@ -170,6 +170,30 @@ impl World {
         world.finish()
     }
 
+    /// A pin takes one service back, over an edit by hand, while the other service of its commits keeps them.
+    pub(in crate::simulation) fn follow_a_pin(seed: u64) -> Checked {
+        let mut world = World::new(seed, 1, None);
+        world.put(USERS[0], "b/x", "good", false);
+        world.deliver(0)?;
+        let stable = world.nodes[0].newest.clone().unwrap().target.repos;
+        world.put(USERS[0], "b/x", "bad", false);
+        world.put(USERS[1], "a/y", "page", false);
+        world.deliver(0)?;
+        std::fs::write(world.nodes[0].dir.join("etc/b/x"), "edited\n").unwrap();
+
+        for (pin, expected) in [(Some(stable), "good"), (None, "bad")] {
+            let newest = world.nodes[0].newest.as_mut().unwrap();
+            newest.target.serial += 1;
+            newest.pins = pin.map(|heads| ("b".to_owned(), heads)).into_iter().collect();
+            world.attempt(0, None).unwrap();
+            world.expect(0, "b/x", Some(expected), Promise::Stop)?;
+            world.expect(0, "a/y", Some("page"), Promise::Bystander)?;
+            let report = world.nodes[0].record().report.clone().unwrap();
+            require(report.state == ReportState::Healthy, Promise::Shown, || format!("{report:?}"))?;
+        }
+        Ok(())
+    }
+
     /// The rollout that brings a staying service again changes nothing on the canary, and still watches that service.
     pub(in crate::simulation) fn break_what_stays() -> Checked {
         let mut world = World::new(RINGS, 3, None);

@@ -3,9 +3,8 @@
 use ec_wire::{ReportState, Timers};
 
 use super::{STEPS, World};
-use crate::Followed;
 use crate::claims::Thing;
-use crate::simulation::history::{Flaw, Part, Text, heads};
+use crate::simulation::history::{Flaw, Part, Text};
 
 impl World {
     pub(super) fn in_use() -> Self {
@@ -21,11 +20,7 @@ impl World {
 
     /// Kills the agent on its way to the newest revision.
     pub(super) fn deliver_until(&mut self, killed_at: usize) {
-        let known = self.newest.take().unwrap();
-        let mut target = known.target.clone();
-        target.serial = self.history.head();
-        target.repos = heads(target.serial);
-        self.newest = Some(Followed { target, ..known });
+        self.send_target(Timers::default());
         self.run(false, Some(killed_at));
         self.restart();
     }
