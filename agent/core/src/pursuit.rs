@@ -261,13 +261,17 @@ impl Pursuit {
 }
 
 fn reverts_any_of(entry: &Entry, reverted: &Reverted) -> bool {
-    let reverts_tree = entry.needs_tree && !reverted.paths.is_empty();
-    reverts_tree || entry.services.iter().any(|service| reverted.services.contains_key(service))
+    reverts_tree_of(entry, reverted) || entry.services.iter().any(|service| reverted.services.contains_key(service))
+}
+
+/// An update that has held the working copy has brought nothing there that a revert could undo.
+fn reverts_tree_of(entry: &Entry, reverted: &Reverted) -> bool {
+    entry.needs_tree && entry.before().tree() != entry.after().tree() && !reverted.paths.is_empty()
 }
 
 /// Whether a plan holds something back that an update has changed, and that a revert changes again.
 fn keeps_revert_out(revisions: &NodeRevisions, entry: &Entry, reverted: &Reverted) -> bool {
-    if entry.needs_tree && revisions.holds_back(WORKING_COPY) && !reverted.paths.is_empty() {
+    if revisions.holds_back(WORKING_COPY) && reverts_tree_of(entry, reverted) {
         return true;
     }
     entry.services.iter().any(|service| revisions.holds_back(service) && reverted.services.contains_key(service))
@@ -290,4 +294,36 @@ pub(crate) fn describe(revisions: &NodeRevisions) -> String {
     }
     parts.extend(waiting);
     parts.join("; ")
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use std::time::SystemTime;
+
+    use ec_wire::report::HeldService;
+
+    use super::*;
+    use crate::revisions::{heads, target_at};
+    use crate::{Now, Pins, TreePath, WayBack};
+
+    fn with_tree_at(tree: u64, revision: u64) -> NodeRevisions {
+        let held = HeldService { runs: heads(tree), behind: Some("web".into()), ..HeldService::default() };
+        NodeRevisions { held: [(WORKING_COPY.to_owned(), held)].into(), ..NodeRevisions::whole(heads(revision)) }
+    }
+
+    #[test]
+    fn update_that_held_the_tree_is_not_taken_back() {
+        let now = Now { instant: Instant::now(), wall: SystemTime::UNIX_EPOCH };
+        let timers = Timers { in_rings: true, ..Timers::default() };
+        let target = target_at(1, &heads(5));
+        let newest = Followed { target, pins: Pins::new(), timers, staying: BTreeSet::new(), received: now.instant };
+        let reverted = Reverted { paths: [TreePath::new("default/web")].into(), ..Reverted::default() };
+        for (tree, is_taken_back) in [(2, false), (3, true)] {
+            let offered =
+                WayBack::default().offer(&with_tree_at(2, 4), &with_tree_at(tree, 5), &BTreeSet::new(), &newest, now);
+            let entry = Entry { needs_tree: true, ..offered.unwrap() };
+            assert_eq!(keeps_revert_out(&with_tree_at(tree, 6), &entry, &reverted), is_taken_back, "{tree}");
+        }
+    }
 }

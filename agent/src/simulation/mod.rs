@@ -185,7 +185,8 @@ fn is_noticed(promise: Promise) {
 
 #[test]
 fn pin_moves_only_its_service() {
-    for seed in [0, 2] {
+    // The second node is managed.
+    for seed in [0, 6] {
         assert_eq!(World::follow_a_pin(seed), Ok(()), "{seed}");
     }
 }
