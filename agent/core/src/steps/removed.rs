@@ -200,10 +200,11 @@ pub(super) async fn reinstall_leaving(cx: &mut Context<'_>, plans: &Plans) -> Re
     let mut returning = Vec::new();
     for service in plans.from.managed() {
         for name in service.prerequisites.removes.iter().filter(|name| !still_removed.contains(*name)) {
-            // A plan that installs the package takes its removal back.
-            let departure =
-                if plans.to.packages().contains(name) { Departure::Reverted } else { plans.departure(&service.name) };
             let footprint = &mut cx.ledger.footprint;
+            // A plan that installs the package takes its removal back. So has a revert that failed after the package was back.
+            let is_taken_back = plans.to.packages().contains(name)
+                || footprint.claims.get(&thing_of(name)).and_then(Claim::fate) == Some(Release::Restore);
+            let departure = if is_taken_back { Departure::Reverted } else { plans.departure(&service.name) };
             let is_returning =
                 release(&Claim::new(&service.name, thing_of(name), Before::Installed), departure) == Release::Restore;
             if !is_returning {

@@ -84,6 +84,22 @@ fn package_of_a_failed_revert_leaves_after_another_failure() {
 }
 
 #[test]
+fn package_of_an_interrupted_pin_leaves_after_a_failure() {
+    for killed_at in 0..2 * STEPS {
+        let mut world = World::in_use();
+        world.commit_removal(true, None);
+        assert_eq!(world.spam(), (false, false));
+        world.pins.insert("c", 1);
+        world.deliver_until(killed_at);
+        world.pins.clear();
+        world.commit_removal(false, Some(Flaw::FailsCheck));
+        world.spam();
+        world.commit_removal(true, None);
+        assert_eq!(world.spam(), (false, false), "{killed_at}");
+    }
+}
+
+#[test]
 fn returned_package_that_is_needed_blocks_no_update() {
     let mut world = World::in_use();
     world.commit_removal(true, None);
