@@ -119,12 +119,13 @@ impl Ledger {
             return;
         }
         let target = &goal.target();
-        // A report names no pins, so the failure of a goal with other pins looks like one of this goal.
+        // A report names no pins, so the failure of a goal with other pins looks like one of this goal. A failure of a goal
+        // with pins always leaves other revisions than the goal's.
         let has_rejected_other = self.record.rejected.is_some() && self.record.rejection_of(goal).is_none();
         let Some(last) = self.record.report.as_mut().filter(|report| report.serial < target.serial) else { return };
         if last.state == ReportState::Healthy {
             last.serial = target.serial;
-        } else if last.repos != target.repos || has_rejected_other {
+        } else if last.repos != target.repos || has_rejected_other || !goal.pins.is_empty() {
             self.conclude_healthy(target, String::new(), Vec::new());
         } else {
             return;

@@ -8,9 +8,9 @@ use config_documents::recipes::system;
 use config_documents::{Files, FilesError, services};
 use config_plan::{LayerPath, PlanError, Planner, ServiceInputs, ServicePlan};
 use ec_client::update::UpdateError;
-use ec_wire::FailureCause;
 use ec_wire::spec::{Declarations, DeclaredBy, NodeSpec};
 use ec_wire::sync::blocking;
+use ec_wire::{FailureCause, NodeFailure};
 
 use super::Effects;
 use super::error::UpdaterError;
@@ -98,10 +98,21 @@ impl Effects {
         if !is_managed {
             return Ok(self.plans.local_plan());
         }
-        match self.plan_at(&revisions.revisions, true).await? {
-            Ok(plan) => Ok(self.with_held(plan, revisions).await?),
+        let plan = self.strict_plan_at(&revisions.revisions, None).await?;
+        // Without a plan, a pinned service would look like one that is removed.
+        for (name, pin) in revisions.pins.iter().filter(|(name, _)| !revisions.held.contains_key(*name)) {
+            self.strict_plan_at(pin, Some(name)).await?;
+        }
+        Ok(self.with_held(plan, revisions).await?)
+    }
+
+    /// A refusal blames this service, or the whole node.
+    async fn strict_plan_at(&mut self, heads: &Heads, service: Option<&String>) -> Result<Arc<Services>, Setback> {
+        match self.plan_at(heads, true).await? {
+            Ok(plan) => Ok(plan),
             Err(error) if matches!(error, PlanError::Mistake(_)) && !error.is_worth_retrying() => {
-                Err(Refusal::new(error.to_string(), FailureCause::Change.into()).into())
+                let cause = NodeFailure { service: service.cloned(), ..FailureCause::Change.into() };
+                Err(Refusal::new(error.to_string(), cause).into())
             }
             Err(error) => Err(UpdaterError::from(InstallError::Template(error)).into()),
         }

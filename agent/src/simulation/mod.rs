@@ -192,6 +192,11 @@ fn pin_moves_only_its_service() {
 }
 
 #[test]
+fn pin_without_a_plan_is_refused() {
+    assert_eq!(World::miss_a_pin(), Ok(()));
+}
+
+#[test]
 fn staying_service_goes_back_with_its_own_revert() {
     assert_eq!(World::revert_what_stays(), Ok(()));
 }

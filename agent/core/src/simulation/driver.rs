@@ -12,7 +12,7 @@ use config_documents::schema::downloads::Download;
 use config_documents::schema::prerequisites::User;
 use ec_wire::StepReport;
 use ec_wire::changes::{ChangesRequest, NodeChanges};
-use ec_wire::managed::Clearance;
+use ec_wire::managed::{Clearance, UnreviewedFile};
 
 use super::Promise;
 use super::history::{heads, number};
@@ -137,8 +137,13 @@ impl crate::Machine for Driver<'_> {
         })
     }
 
-    async fn clearance(&mut self, _: &Heads) -> Result<Clearance, Halt> {
-        Ok(Clearance { unreviewed: Vec::new(), is_final: true })
+    async fn clearance(&mut self, heads: &Heads) -> Result<Clearance, Halt> {
+        let mut unreviewed = Vec::new();
+        if self.machine.unreviewed_from.is_some_and(|revision| revision <= number(heads)) {
+            let (path, service) = ("default/b/file".to_owned(), Some("b".to_owned()));
+            unreviewed.push(UnreviewedFile { path, sha256: String::new(), service });
+        }
+        Ok(Clearance { unreviewed, is_final: true })
     }
 
     async fn acknowledgement(&mut self, _: u64) -> Result<bool, Halt> {

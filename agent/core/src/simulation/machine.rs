@@ -65,6 +65,8 @@ pub(super) struct Machine {
     pub(super) needed: Option<&'static str>,
     /// An interrupted installation cannot be completed.
     pub(super) is_beyond_repair: bool,
+    /// From this revision on, a file of `b` was changed without `control`.
+    pub(super) unreviewed_from: Option<u64>,
     pub(super) units: BTreeMap<String, Unit>,
     /// Whether the user of `d` is in its group.
     pub(super) is_member: bool,

@@ -82,7 +82,7 @@ pub(super) async fn ask_for_clearance(cx: &mut Context<'_>, plans: &Plans) -> Re
     let heads = &transition.to.revisions;
     let has_unjudged_commits = !footprint.is_final && footprint.cleared != *heads;
     let is_all_new = !footprint.is_active || from.layers != to.layers || has_unjudged_commits;
-    if !is_all_new && from.is_declared_like(to) {
+    if !is_all_new && from.is_declared_like(to) && transition.from.pins == transition.to.pins {
         return Ok(Cleared::AsBefore);
     }
     if to.is_all_local() {
@@ -129,6 +129,10 @@ fn uses_new_files(cx: &Context<'_>, plans: &Plans, name: &str, is_all_new: bool)
         return false;
     }
     let Some((before, after)) = plans.from.get(name).zip(plans.to.get(name)) else { return true };
+    // What lies beyond its pin was not judged for it.
+    if plans.transition.from.pins.get(name) != plans.transition.to.pins.get(name) {
+        return true;
+    }
     let has_same_blocks = before.declared_files.blocks().eq(after.declared_files.blocks());
     is_all_new || before.declaration != after.declaration || before.sources != after.sources || !has_same_blocks
 }

@@ -6,11 +6,14 @@ use ec_wire::{ChangeStatus, DiffEntry, ReportState, ServiceHealth};
 use ecconfigd_replica::entry::Phase;
 
 use super::super::model::{Commit, require};
+use super::super::node::services_toml;
 use super::super::node::{self, BAD};
 use super::{CONFIRM_MS, Checked, Promise, USERS, Violation, World, change};
 
 /// Seeds whose worlds have no rings, have rings, and have a canary with its own `a/x`. `w1` is managed in all.
 const PLAIN: u64 = 0;
+/// Its first node is managed.
+const MANAGED: u64 = 6;
 pub(super) const RINGS: u64 = 1;
 const OWN_FILE: u64 = 3;
 
@@ -192,6 +195,28 @@ impl World {
             require(report.state == ReportState::Healthy, Promise::Shown, || format!("{report:?}"))?;
         }
         Ok(())
+    }
+
+    /// A managed node cannot plan the revisions of a pin. That service keeps its files, and is reported.
+    pub(in crate::simulation) fn miss_a_pin() -> Checked {
+        let mut world = World::new(MANAGED, 1, None);
+        world.put(USERS[0], "b/x", "kept", false);
+        world.deliver(0)?;
+        let document = services_toml(&world.nodes[0].dir);
+        world.commit_file(USERS[0], 0, "w0/services.toml", "nonsense");
+        world.lead()?;
+        world.receive(0);
+        let pin = world.nodes[0].newest.clone().unwrap().target.repos;
+        world.commit_file(USERS[0], 0, "w0/services.toml", &document);
+        world.put(USERS[1], "a/y", "page", false);
+        world.lead()?;
+        world.receive(0);
+
+        world.nodes[0].newest.as_mut().unwrap().pins.insert("b".to_owned(), pin);
+        world.attempt(0, None).unwrap();
+        world.expect(0, "b/x", Some("kept"), Promise::Stop)?;
+        let report = world.nodes[0].record().report.clone().unwrap();
+        require(report.failed_service().as_deref() == Some("b"), Promise::Shown, || format!("{report:?}"))
     }
 
     /// The rollout that brings a staying service again changes nothing on the canary, and still watches that service.

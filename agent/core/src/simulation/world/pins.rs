@@ -126,3 +126,22 @@ fn pin_stays_without_a_server() {
     world.attempt(false, 0);
     assert_eq!(world.loaded(), [1, 2]);
 }
+
+#[test]
+fn end_of_a_pin_needs_clearance() {
+    let mut world = World::new(1, None);
+    world.write(&[("b", None), ("c", None)]);
+    world.machine.unreviewed_from = Some(2);
+    world.pins.insert("b", 1);
+    world.deliver(Timers::default(), 0).unwrap();
+    assert_eq!((world.loaded(), world.state()), ([1, 2], ReportState::Healthy));
+    world.pins.clear();
+    world.deliver_until(usize::MAX);
+    assert_eq!((world.loaded(), world.state()), ([1, 2], ReportState::Refused));
+
+    // The same pin again is the node's goal, although the report about the refusal has the same revisions.
+    world.agent.expect_installation(false);
+    world.pins.insert("b", 1);
+    world.deliver_until(usize::MAX);
+    assert_eq!(world.state(), ReportState::Healthy);
+}
