@@ -60,7 +60,7 @@ mod tests {
     #[tokio::test]
     async fn earlier_epochs_of_the_same_cluster_are_refused() {
         let dir = tempfile::tempdir().unwrap();
-        let target = |serial| Target { serial, repos: Default::default(), frozen: Vec::new() };
+        let target = |serial| Target { serial, ..Target::default() };
         let restored = target(epoch::first_serial(7) + 1);
         let mut seen = SeenEpoch::open(dir.path(), "a");
         assert!(seen.accept(&target(900)).await && !dir.path().join("epoch").exists());

@@ -10,7 +10,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use agent_core::{Followed, Pins};
+use agent_core::Followed;
 use ec_daemon::client::{ApiClient, Call, Incoming, escape};
 use ec_daemon::proxy;
 use ec_wire::changes::Assignment;
@@ -244,7 +244,7 @@ impl Publisher {
                 known.target.serial < target.serial || (known.target.serial == target.serial && known.timers != timers)
             });
             if is_newer {
-                *known = Some(Followed { target, pins: Pins::new(), timers, staying, received });
+                *known = Some(Followed { target, timers, staying, received });
             }
             is_newer
         });
@@ -261,7 +261,7 @@ mod tests {
         let (targets, receiver) = watch::channel(None);
         let mut sender = Publisher { targets, seen: SeenEpoch::open(dir.path(), "a") };
         for serial in [3, 2, 4, 4] {
-            let target = ec_wire::Target { serial, repos: Default::default(), frozen: Vec::new() };
+            let target = ec_wire::Target { serial, ..Default::default() };
             let timed = AgentTarget { target, timers: Default::default() };
             sender.publish(Assignment { timed, staying: Default::default() }).await;
         }

@@ -113,7 +113,7 @@ impl Gatekeeper {
                 if !were_older {
                     tracing::warn!("{older}");
                 }
-                self.offered.take_if(|offered| !self.reporter.is_healthy_at(&offered.timed.target.repos));
+                self.offered.take_if(|offered| !self.reporter.is_healthy_at(&offered.timed.target));
             }
             None if were_older => {
                 tracing::info!("the servers are upgraded; this node follows them again");

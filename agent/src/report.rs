@@ -14,7 +14,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use agent_core::{AgentReport, Heads, Unverified};
+use agent_core::{AgentReport, Unverified};
 use ec_daemon::client::{ApiClient, Call, escape};
 use ec_daemon::continuity::Withheld;
 use ec_wire::actions::Update;
@@ -24,7 +24,7 @@ use ec_wire::spec::Declarations;
 use ec_wire::sync::locked;
 use ec_wire::uptime::Uptime;
 use ec_wire::version;
-use ec_wire::{ClientError, FailureCause, NodeReport, ReportState};
+use ec_wire::{ClientError, FailureCause, NodeReport, ReportState, Target};
 use tokio::sync::watch;
 
 use self::daemons::Daemons;
@@ -69,7 +69,8 @@ impl Outbox {
         let mut report = recorded.for_servers();
         report.partial.clone_from(&self.partial);
         if was_healthy && report.progress.state == ReportState::Failed {
-            let whole = Partial { revisions: report.progress.repos.clone(), ..Partial::default() };
+            let whole =
+                Partial { revisions: report.progress.repos.clone(), pins: report.pins.clone(), ..Partial::default() };
             report.partial = Some(report.partial.take().unwrap_or(whole));
         }
         if let Some(partial) = &mut report.partial {
@@ -162,9 +163,9 @@ impl Reporter {
     }
 
     /// Whether the newest report says that all services have accepted these revisions.
-    pub(crate) fn is_healthy_at(&self, revisions: &Heads) -> bool {
+    pub(crate) fn is_healthy_at(&self, target: &Target) -> bool {
         let outbox = self.outbox.borrow();
-        outbox.newest.as_ref().is_some_and(|report| report.state == ReportState::Healthy && report.repos == *revisions)
+        outbox.newest.as_ref().is_some_and(|report| report.state == ReportState::Healthy && report.is_about(target))
     }
 
     /// For readers, which must not keep the delivery from ending.

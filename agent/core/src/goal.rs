@@ -10,7 +10,7 @@ use ec_wire::changes::{WORKING_COPY, is_later};
 use ec_wire::report::HeldService;
 use serde::{Deserialize, Serialize};
 
-use crate::revisions::{target_at, with_entries_of};
+use crate::revisions::with_entries_of;
 use crate::{Heads, NodeRevisions, Pins};
 
 /// Two goals want the same if they have the same `repos` and `pins`. The serial only numbers them.
@@ -37,17 +37,18 @@ impl Goal {
 
     /// Returns the goal of a target, in which everything keeps its revision of a frozen repository. `current` is what the
     /// node runs.
-    pub(crate) fn with_frozen(target: &Target, pins: &Pins, current: &NodeRevisions) -> Self {
+    pub(crate) fn with_frozen(target: &Target, current: &NodeRevisions) -> Self {
         let keeping = |heads: &Heads, current: &Heads| {
             let mut target = Target { repos: heads.clone(), ..target.clone() };
             target.keep_frozen(current);
             target.repos
         };
+        let (rest, pins) = (target.unpinned(), &target.pins);
         let mut kept = Pins::new();
         for name in pins.keys().chain(current.pins.keys()) {
-            kept.insert(name.clone(), keeping(pins.get(name).unwrap_or(&target.repos), current.due(name)));
+            kept.insert(name.clone(), keeping(pins.get(name).unwrap_or(rest), current.due(name)));
         }
-        Self::new(target.serial, keeping(&target.repos, &current.revisions), kept)
+        Self::new(target.serial, keeping(rest, &current.revisions), kept)
     }
 
     /// Returns the revisions of a node that has reached it.
@@ -72,7 +73,7 @@ impl Goal {
         self.pins.get(service).unwrap_or(&self.repos)
     }
 
-    pub(crate) fn tree(&self) -> &Heads {
+    pub fn tree(&self) -> &Heads {
         self.of(WORKING_COPY)
     }
 
@@ -87,7 +88,7 @@ impl Goal {
 
     /// Returns what reports about it name.
     pub fn target(&self) -> Target {
-        target_at(self.serial, &self.repos)
+        Target::new(self.serial, self.repos.clone(), self.pins.clone())
     }
 }
 
@@ -100,9 +101,9 @@ mod tests {
     fn frozen_repository_moves_no_pin() {
         let pins = |name: &str, revision| Pins::from([(name.to_owned(), heads(revision))]);
         let current = NodeRevisions { pins: pins("web", 2), ..NodeRevisions::whole(heads(5)) };
-        let mut target = target_at(9, &heads(7));
-        assert_eq!(Goal::with_frozen(&target, &pins("mail", 3), &current), Goal::new(9, heads(7), pins("mail", 3)));
+        let mut target = Target::new(9, heads(7), pins("mail", 3));
+        assert_eq!(Goal::with_frozen(&target, &current), Goal::new(9, heads(7), pins("mail", 3)));
         target.frozen.push("default".into());
-        assert_eq!(Goal::with_frozen(&target, &pins("mail", 3), &current), Goal::new(9, heads(5), pins("web", 2)));
+        assert_eq!(Goal::with_frozen(&target, &current), Goal::new(9, heads(5), pins("web", 2)));
     }
 }

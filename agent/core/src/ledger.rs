@@ -119,13 +119,10 @@ impl Ledger {
             return;
         }
         let target = &goal.target();
-        // A report names no pins, so the failure of a goal with other pins looks like one of this goal. A failure of a goal
-        // with pins always leaves other revisions than the goal's.
-        let has_rejected_other = self.record.rejected.is_some() && self.record.rejection_of(goal).is_none();
         let Some(last) = self.record.report.as_mut().filter(|report| report.serial < target.serial) else { return };
         if last.state == ReportState::Healthy {
             last.serial = target.serial;
-        } else if last.repos != target.repos || has_rejected_other || !goal.pins.is_empty() {
+        } else if !last.is_about(target) {
             self.conclude_healthy(target, String::new(), Vec::new());
         } else {
             return;
@@ -175,7 +172,8 @@ impl Ledger {
         let went_back = self.way_back.went_back().iter().cloned();
         AgentReport {
             serial: target.serial,
-            repos: target.repos.clone(),
+            repos: target.unpinned().clone(),
+            pins: target.pins.clone(),
             state,
             detail,
             steps: Vec::new(),

@@ -48,6 +48,7 @@ pub mod work;
 
 pub use agent::Agent;
 pub use discrepancy::{Cause, Discrepancy};
+pub(crate) use ec_wire::Pins;
 pub use entry::{Entry, is_owed};
 pub use footprint::{Footprint, Installation};
 pub use goal::Goal;
@@ -61,7 +62,7 @@ pub use protocol::{Followed, Observed, Rest, Settings, Situation, TrialResult};
 pub use record::{PendingUpdate, Record, RejectedTarget};
 pub use refusal::{Failure, Refusal};
 pub use report::AgentReport;
-pub use revisions::{Heads, NodeRevisions, Pins, Revisions};
+pub use revisions::{Heads, NodeRevisions, Revisions};
 pub use services::{InstallEntry, OwnKeys, Prover, RecipeProperties, Service, ServiceRecipe, Services, is_same_unit};
 pub use time::Now;
 pub use transition::{Reverted, ServiceRevert};

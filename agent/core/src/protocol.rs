@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use ec_wire::{Target, Timers};
 
-use crate::{Goal, Heads, Now, Pins};
+use crate::{Goal, Heads, Now};
 
 /// Why an attempt ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,7 +69,6 @@ pub struct Situation {
 #[derive(Clone, Debug)]
 pub struct Followed {
     pub target: Target,
-    pub pins: Pins,
     pub timers: Timers,
     /// The services that keep their revisions, if these are later than the target's.
     pub staying: BTreeSet<String>,
@@ -78,7 +77,7 @@ pub struct Followed {
 
 impl Followed {
     pub(crate) fn goal(&self) -> Goal {
-        Goal::new(self.target.serial, self.target.repos.clone(), self.pins.clone())
+        Goal::new(self.target.serial, self.target.unpinned().clone(), self.target.pins.clone())
     }
 }
 

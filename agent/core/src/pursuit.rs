@@ -305,7 +305,7 @@ mod tests {
 
     use super::*;
     use crate::revisions::{heads, target_at};
-    use crate::{Now, Pins, TreePath, WayBack};
+    use crate::{Now, TreePath, WayBack};
 
     fn with_tree_at(tree: u64, revision: u64) -> NodeRevisions {
         let held = HeldService { runs: heads(tree), behind: Some("web".into()), ..HeldService::default() };
@@ -317,7 +317,7 @@ mod tests {
         let now = Now { instant: Instant::now(), wall: SystemTime::UNIX_EPOCH };
         let timers = Timers { in_rings: true, ..Timers::default() };
         let target = target_at(1, &heads(5));
-        let newest = Followed { target, pins: Pins::new(), timers, staying: BTreeSet::new(), received: now.instant };
+        let newest = Followed { target, timers, staying: BTreeSet::new(), received: now.instant };
         let reverted = Reverted { paths: [TreePath::new("default/web")].into(), ..Reverted::default() };
         for (tree, is_taken_back) in [(2, false), (3, true)] {
             let offered =

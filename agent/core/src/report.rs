@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use ec_wire::changes::WORKING_COPY;
 use ec_wire::report::{Report, RolledBack};
-use ec_wire::{EDITS_STEP, MANUAL_STEP, NodeFailure, NodeReport, ReportState, StepReport};
+use ec_wire::{EDITS_STEP, MANUAL_STEP, NodeFailure, NodeReport, Pins, ReportState, StepReport, Target};
 use serde::{Deserialize, Serialize};
 
 use crate::{Failure, Heads};
@@ -13,11 +13,12 @@ use crate::{Failure, Heads};
 const CONFIG_STEP: &str = "configure";
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(from = "NodeReport", into = "NodeReport")]
+#[serde(from = "Stored", into = "Stored")]
 pub struct AgentReport {
     /// The target that it is about.
     pub serial: u64,
     pub repos: Heads,
+    pub pins: Pins,
     pub state: ReportState,
     pub detail: String,
     /// The commands that have run.
@@ -35,7 +36,20 @@ pub struct AgentReport {
     pub config_error: Option<String>,
 }
 
+#[derive(Serialize, Deserialize)]
+struct Stored {
+    #[serde(flatten)]
+    report: NodeReport,
+    #[serde(default, skip_serializing_if = "Pins::is_empty")]
+    pins: Pins,
+}
+
 impl AgentReport {
+    /// Whether its target wants the same as this one.
+    pub fn is_about(&self, target: &Target) -> bool {
+        self.repos == *target.unpinned() && self.pins == target.pins
+    }
+
     /// Returns the service that has failed, if one has.
     pub fn failed_service(&self) -> Option<String> {
         Failure { message: String::new(), steps: self.steps.clone(), stated: self.failure.clone() }.cause().service
@@ -63,6 +77,7 @@ impl AgentReport {
         };
         Report {
             progress,
+            pins: self.pins,
             declarations: Default::default(),
             runs: self.runs,
             services: BTreeMap::new(),
@@ -77,20 +92,20 @@ impl AgentReport {
     }
 }
 
-impl From<AgentReport> for NodeReport {
+impl From<AgentReport> for Stored {
     fn from(report: AgentReport) -> Self {
-        report.for_servers().to_old_form()
+        Self { pins: report.pins.clone(), report: report.for_servers().to_old_form() }
     }
 }
 
-impl From<NodeReport> for AgentReport {
-    fn from(stored: NodeReport) -> Self {
-        let Report { progress, runs, failure, went_back, .. } = Report::from_old_form(stored);
+impl From<Stored> for AgentReport {
+    fn from(Stored { report, pins }: Stored) -> Self {
+        let Report { progress, runs, failure, went_back, .. } = Report::from_old_form(report);
         let NodeReport { serial, repos, state, detail, mut steps, .. } = progress;
         let edits = take_step(&mut steps, EDITS_STEP);
         let is_manual = take_step(&mut steps, MANUAL_STEP).is_some();
         let config_error = take_step(&mut steps, CONFIG_STEP);
-        Self { serial, repos, state, detail, steps, failure, runs, went_back, edits, is_manual, config_error }
+        Self { serial, repos, pins, state, detail, steps, failure, runs, went_back, edits, is_manual, config_error }
     }
 }
 
@@ -117,6 +132,7 @@ mod tests {
         let report = AgentReport {
             serial: 7,
             repos: heads(3),
+            pins: [("web".to_owned(), heads(1))].into(),
             state: ReportState::Failed,
             detail: "why".into(),
             steps: vec![StepReport { service: "web".into(), ..remark("reload", "done".into()) }],

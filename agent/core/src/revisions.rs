@@ -4,14 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ec_wire::changes::WORKING_COPY;
 use ec_wire::report::{HeldService, Partial};
-use ec_wire::{GLOBAL, Head, Target};
+use ec_wire::{GLOBAL, Head, Pins, Target};
 use serde::{Deserialize, Serialize};
 
 /// Revision and commit by repository.
 pub type Heads = BTreeMap<String, Head>;
-
-/// By service: the revisions that the servers give it instead of those of the rest. The working copy is [`WORKING_COPY`].
-pub type Pins = BTreeMap<String, Heads>;
 
 /// Revision numbers by repository.
 pub type Revisions = BTreeMap<String, u64>;
@@ -118,15 +115,20 @@ impl NodeRevisions {
         self.moves_to(other).iter().all(|(before, after)| before == after)
     }
 
-    /// Returns what a report says about revisions that are not whole. Nothing has failed in an interim.
+    /// Returns what a report says about revisions that are not uniform. Nothing has failed in an interim.
     pub fn partial(&self) -> Option<Partial> {
-        (!self.is_whole() && !self.is_interim())
-            .then(|| Partial { revisions: self.revisions.clone(), held: self.held.clone() })
+        let Self { revisions, pins, held } = self.clone();
+        (!self.is_uniform() && !self.is_interim()).then_some(Partial { revisions, held, pins })
+    }
+
+    /// Returns the target that they belong to, whatever they hold.
+    pub(crate) fn target(&self, serial: u64) -> Target {
+        Target::new(serial, self.revisions.clone(), self.pins.clone())
     }
 }
 
 pub(crate) fn target_at(serial: u64, repos: &Heads) -> Target {
-    Target { serial, repos: repos.clone(), frozen: Vec::new() }
+    Target::new(serial, repos.clone(), Pins::new())
 }
 
 /// Returns these revisions with the target's revision of `global`, if that is later. The entries of pools arrive in that

@@ -82,7 +82,7 @@ pub(crate) struct Transition {
 
 impl Transition {
     pub(crate) fn target(&self) -> Target {
-        target_at(self.serial, &self.to.revisions)
+        self.to.target(self.serial)
     }
 
     /// Returns the services that stay at later revisions than the others, and get the new entries of a pool. No other held

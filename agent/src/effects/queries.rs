@@ -61,12 +61,12 @@ impl Effects {
     ) -> Result<bool, UpdaterError> {
         let base = self.tree.base()?;
         let is_doubtful = is_ahead(&base, from.tree()) || to.serial < applied_serial;
-        if !is_ahead(&base, &to.repos) || !is_doubtful {
+        if !is_ahead(&base, to.tree()) || !is_doubtful {
             return Ok(true);
         }
         let Some(mut current) = servers.current_target(&self.tree.node).await? else { return Ok(false) };
         current.keep_frozen(&base);
-        Ok(current.repos == to.repos)
+        Ok(current.repos == *to.tree())
     }
 
     /// Returns the services whose plans differ between two trees, as the servers name them for a commit.

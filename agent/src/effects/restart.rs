@@ -49,7 +49,7 @@ impl Driver {
         transcript: &Transcript,
     ) -> Result<(), Failure> {
         let repos = self.ledger().accepted().of(&service.name).clone();
-        let target = Target { serial: self.ledger().record.applied_serial, repos, frozen: Vec::new() };
+        let target = Target { serial: self.ledger().record.applied_serial, repos, ..Target::default() };
         let mut restart = Restart { effects: &mut self.effects, service, target, is_forced, transcript };
         let outcome = restart.run().await;
         self.effects.turn = None;

@@ -24,7 +24,11 @@ pub(super) fn check_stay(leader: &Leader, node: &Node, before: Running) -> Resul
     let name = &node.name;
     for ((service, old), new) in SERVICES.into_iter().zip(before).zip(running(node)) {
         let has_gone_back = new[0] <= old[0] && new[1] <= old[1];
-        if has_gone_back && inputs(leader, name, service, old) != inputs(leader, name, service, new) {
+        let pin = node.newest.as_ref().and_then(|newest| newest.target.pins.get(service));
+        if has_gone_back
+            && pin.map(at) != Some(new)
+            && inputs(leader, name, service, old) != inputs(leader, name, service, new)
+        {
             // A node that was away may have missed a rollout whose commits tie the service.
             let newest = [0, 1].map(|repo| head(leader, repo));
             let how = || format!("{service} on {name} has gone back from {old:?} to {new:?}");

@@ -69,7 +69,7 @@ pub(super) fn check_shown(leader: &Leader, node: &Node, report: &Report) -> Resu
     let files = accepted_plan(leader, node);
     for service in SERVICES {
         let runs = match &report.partial {
-            Some(partial) => partial.held.get(service).map_or(&partial.revisions, |held| &held.runs),
+            Some(partial) => partial.held.get(service).map_or(partial.due(service), |held| &held.runs),
             None if report.progress.state == ReportState::Healthy => &report.progress.repos,
             None => &report.runs,
         };

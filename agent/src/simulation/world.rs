@@ -679,8 +679,7 @@ impl World {
         }
         timed.timers.in_rings &= self.broken != Some(Promise::Hold);
         node.has_had.insert(at(&timed.target.repos));
-        node.newest =
-            Some(Followed { target: timed.target, pins: Default::default(), timers: timed.timers, staying, received });
+        node.newest = Some(Followed { target: timed.target, timers: timed.timers, staying, received });
     }
 
     fn report(&mut self, index: usize) -> Checked {

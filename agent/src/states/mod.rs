@@ -63,7 +63,7 @@ impl States {
     /// Lists the services whose rollback has failed among those that have failed, so that others do not count as such.
     pub(crate) fn add_unverified(&self, partial: &mut Partial) {
         for (name, unverified) in &self.unverified {
-            let runs = partial.revisions.clone();
+            let runs = partial.due(name).clone();
             let held = partial.held.entry(name.clone()).or_insert(HeldService { runs, ..HeldService::default() });
             held.behind = None;
             held.failure = Some(failed_rollback(name));

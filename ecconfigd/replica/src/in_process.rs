@@ -16,7 +16,7 @@ use repos::{RefName, TreeChange};
 
 use crate::commit::{BatchBuilder, CommitRequest, Decision, RepoChange};
 use crate::entry::{
-    Author, NodeKind, NodeName, NodeRecord, Op, Outcome, Proposal, RepoName, ReportRecord, SnapshotFile,
+    Author, NodeKind, NodeName, NodeRecord, Op, Outcome, Proposal, RepoName, ReportRecord, SnapshotFile, Stop,
 };
 use crate::error::{Error, Result};
 use crate::raft::{Entry, log_id};
@@ -119,6 +119,12 @@ impl Leader {
 
     pub fn resume(&mut self, repo: &RepoName) -> Result<()> {
         self.apply(resume(&self.view(), repo), Vec::new())
+    }
+
+    /// Replaces the stops of a subcluster.
+    pub fn set_stops(&mut self, subcluster: &RepoName, stops: Vec<Stop>) -> Result<()> {
+        let expected = self.view().stops.get(subcluster).map_or(0, |record| record.version);
+        self.apply(vec![Op::SetStops { subcluster: subcluster.clone(), expected, stops }], Vec::new())
     }
 
     /// Confirms the commits whose timers a restore has paused.

@@ -82,7 +82,7 @@ pub async fn resolve(client: &ConfigClient, wc: &WorkingCopy, follow: &Follow) -
 
 /// The newest revision of every mounted repository.
 async fn heads(client: &ConfigClient, wc: &WorkingCopy) -> Result<ec_wire::Target, UpdateError> {
-    let mut heads = ec_wire::Target { serial: 0, repos: BTreeMap::new(), frozen: Vec::new() };
+    let mut heads = ec_wire::Target::default();
     let mut repos: BTreeMap<_, _> = client.repos().await?.into_iter().map(|repo| (repo.name.clone(), repo)).collect();
     for mount in wc.mounts() {
         match repos.remove(&mount.name) {

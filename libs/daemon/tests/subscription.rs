@@ -262,7 +262,7 @@ impl FakeServer {
             state.commits.insert(commit.clone(), tree);
             repos.insert(repo.to_owned(), Head { revision: serial, commit });
         }
-        state.target = Some(Target { serial, repos, frozen: Vec::new() });
+        state.target = Some(Target { serial, repos, ..Target::default() });
         drop(state);
         self.serial.send_replace(serial);
         serial

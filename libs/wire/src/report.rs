@@ -28,6 +28,9 @@ pub const SKIPPED_HEALTH: &str = "health";
 pub struct Report {
     /// How far the node is with its target, and the results of the commands.
     pub progress: NodeReport,
+    /// The pins of that target, by service.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub pins: BTreeMap<String, BTreeMap<String, Head>>,
     /// The node's services.
     #[serde(default)]
     pub declarations: Declarations,
@@ -90,6 +93,16 @@ pub struct Partial {
     pub revisions: BTreeMap<String, Head>,
     /// The services that have failed, wait, or stay at later revisions, by name. `working copy` stands for what the daemons read.
     pub held: BTreeMap<String, HeldService>,
+    /// The revisions of the pinned services, by name. A service that is also held runs what `held` says.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub pins: BTreeMap<String, BTreeMap<String, Head>>,
+}
+
+impl Partial {
+    /// Returns the revisions of a service, unless it is held.
+    pub fn due(&self, service: &str) -> &BTreeMap<String, Head> {
+        self.pins.get(service).unwrap_or(&self.revisions)
+    }
 }
 
 /// A service that does not run the revisions of the others, or has not recovered.

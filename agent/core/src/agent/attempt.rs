@@ -266,7 +266,7 @@ impl<'a> Attempt<'a> {
             if !current.pins.contains_key(WORKING_COPY) && !current.staying().any(|name| name == WORKING_COPY) {
                 current.revisions.clone_from(&self.cx.seen.tree);
             }
-            return Some(Goal::with_frozen(&newest.target, &newest.pins, &current));
+            return Some(Goal::with_frozen(&newest.target, &current));
         }
         // Without a server the installed files follow what is here.
         let is_offline = self.agenda.is_install_due && *has_waited;

@@ -35,7 +35,7 @@ impl Attempt<'_> {
         steps: Vec<StepReport>,
         remarks: Vec<String>,
     ) {
-        let target = target_at(serial, &accepted.revisions);
+        let target = accepted.target(serial);
         // After a partial rollback, the pursuit has not yet tried all that it can for the held services.
         let has_rolled_back = self.cx.ledger.progress.as_ref().is_some_and(|progress| progress.to != accepted);
         let pursuit = self.record_revisions(&accepted);
@@ -51,7 +51,7 @@ impl Attempt<'_> {
         let steps = std::mem::take(&mut self.update.steps);
         let remarks = std::mem::take(&mut self.update.remarks);
         if accepted.is_complete() {
-            tracing::info!(serial, repos = ?target.repos, "at target");
+            tracing::info!(serial, repos = ?accepted.revisions, "at target");
             self.cx.ledger.record.applied_serial = serial;
             let skipped = steps.iter().filter(|step| step.step == "reload" && step.is_skipped());
             let detail: Vec<String> = skipped.map(|step| step.output.clone()).chain(remarks).collect();
@@ -118,7 +118,7 @@ impl Attempt<'_> {
         let target = transition.target();
         let accepted = transition.to;
         let report = self.cx.ledger.record.report.as_ref();
-        let is_outdated = report.is_none_or(|last| last.state != ReportState::Healthy && last.repos == target.repos);
+        let is_outdated = report.is_none_or(|last| last.state != ReportState::Healthy && last.is_about(&target));
         self.note_installed(&accepted);
         self.cx.ledger.footprint.accept(&accepted.revisions);
         if is_outdated || !accepted.is_whole() {

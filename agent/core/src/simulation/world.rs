@@ -193,10 +193,10 @@ impl World {
         let repos = heads(self.history.head());
         let pins = if self.broken == Some(Promise::Pinned) { Pins::new() } else { self.sent_pins() };
         let last = self.newest.take();
-        let is_same = last.as_ref().is_some_and(|last| last.target.repos == repos && last.pins == pins);
+        let is_same = last.as_ref().is_some_and(|last| *last.target.unpinned() == repos && last.target.pins == pins);
         let serial = last.map_or(0, |last| last.target.serial) + u64::from(!is_same);
-        let target = Target { serial, repos, frozen: Vec::new() };
-        self.newest = Some(Followed { target, pins, timers, staying: BTreeSet::new(), received: self.now.instant });
+        let target = Target::new(serial, repos, pins);
+        self.newest = Some(Followed { target, timers, staying: BTreeSet::new(), received: self.now.instant });
     }
 
     /// The node accepts a change, and then has to take it back by itself: after its deadline, or during its hold.

@@ -1,14 +1,16 @@
 //! For each promise, the shortest story that relies on it.
 
+use std::collections::BTreeMap;
+
 use config_plan::rollback::{DOCUMENT, Documents, Rollback};
 use ec_wire::report::Probation;
 use ec_wire::{ChangeStatus, DiffEntry, ReportState, ServiceHealth};
-use ecconfigd_replica::entry::Phase;
+use ecconfigd_replica::entry::{Head, Phase, RepoName, Stop};
 
 use super::super::model::{Commit, require};
 use super::super::node::services_toml;
 use super::super::node::{self, BAD};
-use super::{CONFIRM_MS, Checked, Promise, USERS, Violation, World, change};
+use super::{CONFIRM_MS, Checked, Promise, USERS, Violation, World, change, repo};
 
 /// Seeds whose worlds have no rings, have rings, and have a canary with its own `a/x`. `w1` is managed in all.
 const PLAIN: u64 = 0;
@@ -173,22 +175,27 @@ impl World {
         world.finish()
     }
 
+    /// Replaces all stops by one that pins a service of the first node, or by none.
+    fn pin(&mut self, service: &str, heads: Option<BTreeMap<RepoName, Head>>) {
+        let node = self.nodes[0].name.parse().unwrap();
+        let stop = heads.map(|heads| Stop { pins: [(node, [(service.to_owned(), heads)].into())].into() });
+        self.leader.set_stops(&repo(0), Vec::from_iter(stop)).unwrap();
+    }
+
     /// A pin takes one service back, over an edit by hand, while the other service of its commits keeps them.
     pub(in crate::simulation) fn follow_a_pin(seed: u64) -> Checked {
         let mut world = World::new(seed, 1, None);
         world.put(USERS[0], "b/x", "good", false);
         world.deliver(0)?;
-        let stable = world.nodes[0].newest.clone().unwrap().target.repos;
+        let stable = world.leader.view().target_heads(&repo(0));
         world.put(USERS[0], "b/x", "bad", false);
         world.put(USERS[1], "a/y", "page", false);
         world.deliver(0)?;
         std::fs::write(world.nodes[0].dir.join("etc/b/x"), "edited\n").unwrap();
 
         for (pin, expected) in [(Some(stable), "good"), (None, "bad")] {
-            let newest = world.nodes[0].newest.as_mut().unwrap();
-            newest.target.serial += 1;
-            newest.pins = pin.map(|heads| ("b".to_owned(), heads)).into_iter().collect();
-            world.attempt(0, None).unwrap();
+            world.pin("b", pin);
+            world.deliver(0)?;
             world.expect(0, "b/x", Some(expected), Promise::Stop)?;
             world.expect(0, "a/y", Some("page"), Promise::Bystander)?;
             let report = world.nodes[0].record().report.clone().unwrap();
@@ -202,17 +209,17 @@ impl World {
         let mut world = World::new(MANAGED, 1, None);
         world.put(USERS[0], "b/x", "kept", false);
         world.deliver(0)?;
-        let document = services_toml(&world.nodes[0].dir);
-        world.commit_file(USERS[0], 0, "w0/services.toml", "nonsense");
-        world.lead()?;
-        world.receive(0);
-        let pin = world.nodes[0].newest.clone().unwrap().target.repos;
+        // The node has only a part of a declaration, unless it is in a new group.
+        let pin = [(repo(1), world.leader.view().head(&repo(1)).unwrap())].into();
+        world.commit_file(USERS[0], 1, "cluster.toml", "[node.w0]\ngroups = [\"new\"]\n");
+        world.commit_file(USERS[0], 0, "new/services.toml", "[service.y]\npaths = [\"y\"]\nreload = [\"true\"]\n");
+        let document = services_toml(&world.nodes[0].dir) + "[service.y]\ndebounce = \"0s\"\n";
         world.commit_file(USERS[0], 0, "w0/services.toml", &document);
-        world.put(USERS[1], "a/y", "page", false);
+        require(world.head(0) == 4, Promise::Shown, || world.story.join("\n"))?;
         world.lead()?;
-        world.receive(0);
 
-        world.nodes[0].newest.as_mut().unwrap().pins.insert("b".to_owned(), pin);
+        world.pin("b", Some(pin));
+        world.receive(0);
         world.attempt(0, None).unwrap();
         world.expect(0, "b/x", Some("kept"), Promise::Stop)?;
         let report = world.nodes[0].record().report.clone().unwrap();

@@ -78,7 +78,7 @@ fn coming_targets(node: &NodeInfo, all: &[NodeInfo]) -> Vec<Heads> {
     let own_serial = node.target.as_ref().map_or(0, |target| target.serial);
     let neighbours = all.iter().filter(|other| other.subcluster == node.subcluster);
     let targets = neighbours.filter_map(|other| other.target.as_ref()).filter(|target| target.serial >= own_serial);
-    let by_serial: BTreeMap<u64, &Heads> = targets.map(|target| (target.serial, &target.repos)).collect();
+    let by_serial: BTreeMap<u64, &Heads> = targets.map(|target| (target.serial, target.unpinned())).collect();
     by_serial.into_values().cloned().chain([Heads::new()]).collect()
 }
 

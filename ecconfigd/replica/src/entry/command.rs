@@ -320,6 +320,12 @@ pub enum Op {
     },
     /// Creates an invitation, or sets a password with one.
     Invitation(super::InvitationChange),
+    /// Replaces the stops of a subcluster. The whole entry is refused if they have changed meanwhile.
+    SetStops {
+        subcluster: RepoName,
+        expected: u64,
+        stops: Vec<super::Stop>,
+    },
 }
 
 impl Op {
@@ -328,6 +334,7 @@ impl Op {
         match self {
             // Its entry is what older servers refuse, with a message that names the version.
             Op::RaiseVersion { version, .. } => *version,
+            Op::SetStops { .. } => 7,
             Op::Invitation(_) | Op::Diagnosis(DiagnosisChange::Timeline { .. }) => 6,
             Op::People(_)
             | Op::Pool(_)

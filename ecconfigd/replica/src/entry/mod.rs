@@ -26,6 +26,7 @@ mod rollout;
 mod secrets;
 mod snapshot;
 mod source;
+mod stops;
 mod trust;
 pub(crate) mod versions;
 
@@ -65,5 +66,6 @@ pub use rollout::{
 pub use secrets::{SecretChange, SecretId, SecretRecord};
 pub use snapshot::SnapshotFile;
 pub use source::{DeploymentDetails, DeploymentRecord, SourceChange, SourceRecord};
+pub use stops::{Stop, StopsRecord};
 pub(crate) use trust::MAX_CERTIFICATES;
 pub use trust::{AddressAuthor, AddressRecord, EnrolmentRecord, TrustChange};

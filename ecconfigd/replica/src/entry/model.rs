@@ -114,14 +114,6 @@ pub struct TargetRecord {
     pub repos: BTreeMap<RepoName, Head>,
 }
 
-impl TargetRecord {
-    /// The target as the API shows it.
-    pub fn api(&self, frozen: &[RepoName]) -> ec_wire::Target {
-        let repos = self.repos.iter().map(|(name, head)| (name.to_string(), (*head).into())).collect();
-        ec_wire::Target { serial: self.serial, repos, frozen: frozen.iter().map(ToString::to_string).collect() }
-    }
-}
-
 /// An account's permissions. [`super::AccountRecord`] has their limits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Role {

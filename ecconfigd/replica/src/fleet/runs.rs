@@ -40,8 +40,8 @@ impl Core {
 pub(crate) fn runs_of_services(node: &NodeName, report: &Report) -> Partial {
     // Whether the agent is heard makes no difference to what its node runs.
     let agent = NodeEvidence::new(node, std::slice::from_ref(report), &Contacts::default(), Timestamp::UNIX_EPOCH);
-    let mut runs = Partial { revisions: agent.runs_of_others().clone(), held: BTreeMap::new() };
-    for name in report.partial.iter().flat_map(|partial| partial.held.keys()) {
+    let mut runs = Partial { revisions: agent.runs_of_others().clone(), ..Partial::default() };
+    for name in report.partial.iter().flat_map(|partial| partial.held.keys()).chain(agent.pinned()) {
         let held = agent.held().and_then(|held| held.get(name).cloned());
         let service = HeldService { runs: agent.runs_of(name).clone(), ..held.unwrap_or_default() };
         if service.failure.is_some() || service.runs != runs.revisions {

@@ -51,7 +51,7 @@ impl Watches<'_> {
         let view = self.core.view();
         let subcluster = &view.nodes.get(node).ok_or_else(|| Error::no_node(node))?.subcluster;
         let targets = view.targets_of(subcluster).ok_or_else(|| Error::no_repo(subcluster))?;
-        Ok(targets.of(node).clone())
+        Ok(targets.of(node))
     }
 
     /// The target of a node with its timers, both of one state. The second value is the same as before for as long as

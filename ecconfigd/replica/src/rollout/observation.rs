@@ -4,18 +4,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use ec_wire::report::Report;
-use ec_wire::{FailureCause, NodeHealth, ServiceHealth};
+use ec_wire::{FailureCause, NodeHealth, ServiceHealth, Target};
 use jiff::Timestamp;
 
 use super::step::{Observed, needs_nodes};
 use super::{affected_nodes, pools};
 use crate::ahead::AheadRecord;
-use crate::entry::{AffectedNodesRecord, NodeName, RepoName, Rollout, TargetRecord};
+use crate::entry::{AffectedNodesRecord, NodeName, RepoName, Rollout};
 use crate::error::Result;
 use crate::revisions::changes;
 use crate::state::{State, View};
 use crate::verdict::evidence::{Contacts, NodeEvidence, is_cut_off};
 use crate::verdict::{self, Awaited, Change, Doubt, Failure, Obstacle, Outcome, Subject, Verdict, judge};
+use crate::watch::TargetEvent;
 
 /// The nodes of one subcluster that have an agent.
 pub(super) type Observations = BTreeMap<NodeName, Observation>;
@@ -103,9 +104,9 @@ impl Observation {
         self.health() == NodeHealth::Silent && (!self.node.has_fetched || !self.change.is_affecting())
     }
 
-    /// Whether the node has finished, and only an edit or a failure that the rollout has not caused holds services back.
+    /// Whether the node has finished, and only an edit, a pin or a failure that the rollout has not caused holds services back.
     pub(super) fn is_blocked(&self) -> bool {
-        matches!(self.outcome(), Outcome::Blocked(Obstacle::Service | Obstacle::Edit, _))
+        matches!(self.outcome(), Outcome::Blocked(Obstacle::Service | Obstacle::Edit | Obstacle::Pin, _))
     }
 
     /// Whether a service was already down when its last update arrived.
@@ -149,7 +150,7 @@ impl Observed {
         let mut nodes = Observations::new();
         for (name, node) in &self.nodes {
             if view.nodes.get(name).is_some_and(|record| record.subcluster == *subcluster) {
-                let change = change_on(name, &targets.of(name).record, rollout, affected_nodes);
+                let change = change_on(name, &targets.of(name), rollout, affected_nodes);
                 nodes.insert(name.clone(), Observation::new(node.clone(), change));
             }
         }
@@ -175,20 +176,20 @@ pub(super) fn add_daemons(view: &View, rollout: &Rollout, nodes: &mut Observatio
 /// Returns what a rollout means for a node that has this target.
 pub(super) fn change_on(
     node: &NodeName,
-    target: &TargetRecord,
+    target: &TargetEvent,
     rollout: Option<&Rollout>,
     affected_nodes: Option<&AffectedNodesRecord>,
 ) -> Change {
     let rollout = rollout.filter(|rollout| rollout.ring_of(node) < rollout.active());
     let mut ranges = BTreeMap::new();
-    for (repo, head) in &target.repos {
+    for (repo, head) in &target.record.repos {
         let range = rollout.map_or((head.revision, head.revision), |rollout| rollout.range(repo));
         ranges.insert(repo.to_string(), range);
     }
     let changed = affected_nodes.map(|record| affected_nodes::changed_on(record, node)).unwrap_or_default();
     Change {
         ranges,
-        target: Some(target.api(&[])),
+        target: Some(Target { frozen: Vec::new(), ..target.api() }),
         subjects: changed.iter().map(|name| Subject::named(name)).collect(),
         includes_all: affected_nodes.is_none(),
         counts_all_refusals: true,
@@ -236,7 +237,7 @@ pub(crate) fn observe(state: &State, view: &View, contacts: impl FnOnce() -> Con
         if !evidence.exists() && target.as_ref().and_then(|target| evidence.refusal_of(target)).is_none() {
             continue;
         }
-        let has_fetched = evidence.tried() == target.as_ref().map(|target| &target.repos)
+        let has_fetched = target.as_ref().is_some_and(|target| evidence.has_tried(target))
             || evidence.tried().is_some_and(|tried| pools::has_fetched_change(view, &node.name, tried));
         let is_cut_off = evidence.is_silent() && is_cut_off(view, &node.name, &contacts);
         let seen = Sighting { evidence: Arc::new(evidence), has_fetched, is_cut_off };

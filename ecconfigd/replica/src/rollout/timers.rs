@@ -14,7 +14,7 @@ const PAUSED_HOLD_MS: u64 = 365 * 24 * 60 * 60 * 1000;
 
 /// The target of a node at a time of the cluster clock. The timers at 0 change only with the records.
 pub(crate) fn assignment(view: &View, subcluster: &RepoName, node: &NodeName, clock_ms: u64) -> Option<Assignment> {
-    let target = view.targets_of(subcluster)?.of(node).clone();
+    let target = view.targets_of(subcluster)?.of(node);
     let staying = carried::staying_on(view, subcluster, node);
     let reached = staying.map(|staying| &staying.reached);
     let runs =

@@ -115,7 +115,7 @@ impl Secrets<'_> {
         let mut found = Vec::new();
         let Some(targets) = view.targets_of(&node.subcluster) else { return Ok(found) };
         let report = self.report_with_values(node)?;
-        let Partial { revisions, held } =
+        let Partial { revisions, held, .. } =
             report.as_ref().map(|report| runs_of_services(&node.name, report)).unwrap_or_default();
 
         let services = Services::Except(held.keys().cloned().collect());
@@ -134,13 +134,16 @@ impl Secrets<'_> {
         }
 
         // The update that the report is about. Its target may have been replaced since.
-        if let Some(Report { progress, .. }) = report
-            && progress.state != ReportState::Healthy
-            && let Some(heads) = self.known(node, &progress.repos)?
+        if let Some(Report { progress, pins, .. }) =
+            report.filter(|report| report.progress.state != ReportState::Healthy)
         {
             let is_listed = !matches!(progress.state, ReportState::Failed | ReportState::Refused);
-            let services = Services::Except(BTreeSet::new());
-            found.push((heads, Running { node: Arc::clone(node), services, is_listed }));
+            let unpinned = (Services::Except(pins.keys().cloned().collect()), progress.repos);
+            for (services, named) in pins.into_iter().map(|(name, pin)| (Services::Only(name), pin)).chain([unpinned]) {
+                if let Some(heads) = self.known(node, &named)? {
+                    found.push((heads, Running { node: Arc::clone(node), services, is_listed }));
+                }
+            }
         }
         Ok(found)
     }
@@ -202,11 +205,12 @@ impl Secrets<'_> {
         Ok(found)
     }
 
-    /// The versions that `main` or a target names, that a node may have, or that a revert by the cluster could bring back.
+    /// The versions that `main`, a target or a pin names, that a node may have, or that a revert by the cluster could bring back.
     pub(super) fn in_use(self, view: &View, repo: &RepoName) -> Result<BTreeSet<SecretId>> {
         let targets = view.targets.values().chain(view.ahead.values().map(|ahead| &ahead.target));
         let heads = targets.filter_map(|target| target.record.repos.get(repo).copied()).chain(view.head(repo));
-        let mut revisions: BTreeSet<u64> = heads.map(|head| head.revision).collect();
+        let pinned = view.stops.values().flat_map(|stops| stops.heads_in(repo));
+        let mut revisions: BTreeSet<u64> = heads.chain(pinned).map(|head| head.revision).collect();
         let open = revisions::revertible(self.core.replicated().state(), view, repo, repo)?;
         revisions.extend(open.into_iter().map(|revision| revision - 1));
         let mut found = BTreeSet::new();

@@ -3,6 +3,7 @@
 //! Invariants:
 //! * A value is encrypted before it is proposed, and is decrypted only for a node.
 //! * A fetch is decided from the node's target and enrolment. What the node reports has no part in it.
+//! * A pinned service gets the versions of its pin, and only while the newest grant allows that too.
 //! * A value leaves the server only after its fetch is in the audit log.
 //!
 //! Non-goals: commits. A stored version has no effect until a commit names it (`commit/secrets.rs`).
@@ -11,9 +12,11 @@ mod listing;
 mod lost;
 mod moved;
 mod planned;
+#[cfg(test)]
+mod tests;
 
-use config_documents::secrets::VERSION_DIGITS;
-use config_documents::{NodeConf, services};
+use config_documents::secrets::{Reference, VERSION_DIGITS};
+use config_documents::{Files, NodeConf, services};
 use ec_wire::sync::blocking;
 use ec_wire::{SecretBytes, SecretFetch};
 use x509_parser::pem::Pem;
@@ -184,22 +187,28 @@ impl Secrets<'_> {
             )));
         }
         let target = self.core.watches().target(node)?;
-        let files = revisions::files(&self.core.view(), &record.subcluster, &target.record.repos)?;
+        let (view, heads) = (self.core.view(), target.due(service));
+        let files = revisions::files(&view, &record.subcluster, heads)?;
         let used = if from == services::FILE {
-            planned::of_downloads(self.core.view().spec(&record), service, &files)?
+            planned::of_downloads(view.spec(&record), service, &files)?
         } else {
-            self.core.memory::<PlannedSecrets>().of(&record, &target.record.repos, from, &files)?
+            self.core.memory::<PlannedSecrets>().of(&record, heads, from, &files)?
         };
         let Some(secret) = used.get(name).filter(|secret| secret.version == *version) else {
             return Err(Error::Forbidden(format!(
                 "the target of {node} does not use this version of the secret {name}"
             )));
         };
-        let conf = NodeConf::read(&files, node.as_str(), Some(record.subcluster.as_str())).map_err(Error::internal)?;
-        match secret.refusal(&conf, service, from) {
-            Some(mistake) => Err(Error::Forbidden(mistake.message)),
-            None => Ok(SecretId::of(&record.subcluster, secret)),
+        check_grant(secret, &files, &record, request)?;
+        if target.pins.contains_key(service) {
+            let newest = revisions::files(&view, &record.subcluster, &view.target_heads(&record.subcluster))?;
+            let found = Reference::find(&newest, name).map_err(Error::internal)?;
+            // One of that name in the other repository has another grant.
+            let same = found.filter(|found| found.is_global == secret.is_global);
+            let same = same.ok_or_else(|| Error::Forbidden(format!("the secret {name} was removed")))?;
+            check_grant(&same, &newest, &record, request)?;
         }
+        Ok(SecretId::of(&record.subcluster, secret))
     }
 
     async fn change(self, actor: &Actor, change: SecretChange, kind: &'static str, name: &str) -> Result<()> {
@@ -210,6 +219,14 @@ impl Secrets<'_> {
         let core = self.core.clone();
         blocking(move || work(&core)).await.map_err(Error::internal)?
     }
+}
+
+/// `files` are those that have the secret.
+fn check_grant(secret: &Reference, files: &dyn Files, node: &NodeRecord, request: &SecretFetch) -> Result<()> {
+    let conf = NodeConf::read(files, node.name.as_str(), Some(node.subcluster.as_str())).map_err(Error::internal)?;
+    secret
+        .refusal(&conf, &request.service, &request.from)
+        .map_or(Ok(()), |mistake| Err(Error::Forbidden(mistake.message)))
 }
 
 /// When the first of the PEM certificates in a value expires.

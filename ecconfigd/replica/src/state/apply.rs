@@ -355,6 +355,7 @@ impl Applying<'_, '_> {
                 self.set_rollout(subcluster, *expected, record.as_deref(), target.as_ref())
             }
             Op::SetReverts { expected, record } => self.set_reverts(*expected, record),
+            Op::SetStops { subcluster, expected, stops } => self.set_stops(subcluster, *expected, stops),
             Op::SetCarried { subcluster, record, .. } => self.set_carried(subcluster, record),
             Op::SetAffectedNodes { subcluster, record } => self.set_affected_nodes(subcluster, record),
             // They only say something about the audit log.

@@ -125,6 +125,7 @@ pub(super) const TARGETS: &[u8] = b"target/";
 pub(super) const ROLLOUTS: &[u8] = b"rollout/";
 pub(super) const AFFECTED_NODES: &[u8] = b"witness/";
 pub(super) const CARRIED: &[u8] = b"carried/";
+pub(super) const STOPS: &[u8] = b"stops/";
 pub(super) const SECRETS: &[u8] = b"secret/";
 pub(super) const SEALED: &[u8] = b"sealed/";
 pub(super) const USERS: &[u8] = b"user/";
@@ -228,6 +229,10 @@ pub(super) fn rollout(subcluster: &RepoName) -> Vec<u8> {
 
 pub(super) fn affected_nodes(subcluster: &RepoName) -> Vec<u8> {
     join(&[AFFECTED_NODES, subcluster.as_str().as_bytes()])
+}
+
+pub(super) fn stops(subcluster: &RepoName) -> Vec<u8> {
+    join(&[STOPS, subcluster.as_str().as_bytes()])
 }
 
 pub(super) fn carried(subcluster: &RepoName) -> Vec<u8> {

@@ -154,6 +154,10 @@ pub(super) fn load_view(db: &Database, data: &Path, environment: &Arc<dyn Enviro
     let carried: Vec<(RepoName, CarriedRecord)> =
         scan_table(&table, keys::CARRIED, |key, value| Ok((repo_name(key, keys::CARRIED)?, decode(key, value)?)))?;
     view.carried = Arc::new(carried.into_iter().map(|(name, record)| (name, Arc::new(record))).collect());
+    let stops = scan_table(&table, keys::STOPS, |key, value| {
+        Ok((repo_name(key, keys::STOPS)?, Arc::new(decode(key, value)?)))
+    })?;
+    view.stops = Arc::new(stops.into_iter().collect());
     if let Some(value) = get(keys::REVERTS)? {
         view.reverts = Arc::new(decode(keys::REVERTS, &value)?);
     }

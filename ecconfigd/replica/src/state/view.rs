@@ -15,7 +15,7 @@ use repos::{RefMap, Store};
 use crate::entry::{
     AGENT, AffectedNodesRecord, AuthorityRecord, BackupRecord, CarriedRecord, CorrectionRecord, Head, KeyRecord,
     MemberRecord, NodeName, NodeRecord, PoolMemberRecord, PoolRecord, RebuildRecord, RefusedRecord, RepoName,
-    RepoRecord, ReportRecord, RestoreRecord, RevertsRecord, RolloutRecord,
+    RepoRecord, ReportRecord, RestoreRecord, RevertsRecord, RolloutRecord, StopsRecord,
 };
 use crate::environment::Environment;
 use crate::raft::{LogId, StoredMembership};
@@ -102,6 +102,8 @@ pub struct View {
     pub affected_nodes: Arc<BTreeMap<RepoName, Arc<AffectedNodesRecord>>>,
     /// By subcluster.
     pub carried: Arc<BTreeMap<RepoName, Arc<CarriedRecord>>>,
+    /// By subcluster.
+    pub stops: Arc<BTreeMap<RepoName, Arc<StopsRecord>>>,
     pub reverts: Arc<RevertsRecord>,
 }
 
@@ -160,6 +162,7 @@ impl View {
             ahead: Arc::default(),
             affected_nodes: Arc::default(),
             carried: Arc::default(),
+            stops: Arc::default(),
             reverts: Arc::default(),
         }
     }
@@ -242,7 +245,11 @@ impl View {
 
     pub fn targets_of(&self, subcluster: &RepoName) -> Option<SubclusterTargets> {
         let usual = self.targets.get(subcluster)?.clone();
-        Some(SubclusterTargets { usual, ahead: self.ahead.get(subcluster).cloned() })
+        Some(SubclusterTargets {
+            usual,
+            ahead: self.ahead.get(subcluster).cloned(),
+            stops: self.stops.get(subcluster).cloned(),
+        })
     }
 
     /// Takes over a subcluster's rollouts, with the target of the rings that a running one has reached.

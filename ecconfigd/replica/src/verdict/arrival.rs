@@ -1,9 +1,11 @@
 //! The rules for a node that is away, or has not got a change yet.
 
-use ec_wire::uptime::{Absence, AbsenceKind};
-use ec_wire::{NodeHealth, NodeReport, ReportState, Target};
+use std::collections::BTreeMap;
 
-use super::{Awaited, Change, Doubt, Failure, Obstacle, Outcome, Subject};
+use ec_wire::uptime::{Absence, AbsenceKind};
+use ec_wire::{Head, NodeHealth, NodeReport, ReportState, Target};
+
+use super::{Awaited, Change, Doubt, Failure, Obstacle, Outcome, Subject, revision_in};
 use crate::verdict::evidence::{NodeEvidence, failure, first_line};
 
 /// Why a node is not at its target that has `autoupdate = false`.
@@ -15,6 +17,15 @@ const NOT_REPORTED: &str = "its agent has not reported yet";
 pub(super) fn stopped(change: &Change) -> Option<Outcome> {
     let why = change.stopped.as_ref()?;
     Some(Outcome::Failed(Failure::concluded(None, format!("the rollout has stopped: {why}"))))
+}
+
+/// A pin keeps a change from its subject, whatever the node has reported.
+pub(super) fn pinned(change: &Change, subject: &Subject) -> Option<Outcome> {
+    let name = subject.name();
+    let pin = change.target.as_ref()?.pins.get(name)?;
+    let (repo, _) = change.ranges.iter().find(|(repo, (_, upto))| revision_in(pin, repo) < *upto)?;
+    let reason = format!("{name} stays at r{} of {repo}", revision_in(pin, repo));
+    Some(Outcome::Blocked(Obstacle::Pin, Failure::concluded(Some(name), reason)))
 }
 
 /// An orderly stop of a node that tests a change is no evidence. A crash is, and so is a second reboot.
@@ -53,13 +64,15 @@ pub(super) fn unheard(node: &NodeEvidence) -> Option<Outcome> {
     node.doubt().map(|why| Outcome::Unknown(Doubt::Uncertain(why.to_owned())))
 }
 
-/// Applies until the agent has reported about revisions that have the change.
-pub(super) fn not_fetched(node: &NodeEvidence, change: &Change) -> Option<Outcome> {
+/// Applies until the agent has reported about revisions that have the change, for this subject or for all that has no pin.
+pub(super) fn not_fetched(node: &NodeEvidence, change: &Change, subject: Option<&Subject>) -> Option<Outcome> {
     let pending = |why: String| Some(Outcome::Pending(Awaited::Update(why)));
     let Some(report) = node.report() else { return pending(NOT_REPORTED.to_owned()) };
-    let at = |repo: &String| report.repos.get(repo).map(|head| head.revision);
+    let tried = subject.and_then(|subject| node.tried_pin(subject.name())).unwrap_or(&report.repos);
+    let at = |repo: &String| tried.get(repo).map(|head| head.revision);
     let Some((repo, _)) = change.ranges.iter().find(|(repo, (_, upto))| at(repo) < Some(*upto)) else {
-        let is_ahead = !node.is_manual() && change.target.as_ref().is_some_and(|target| has_to_go_back(report, target));
+        let is_ahead = !node.is_manual()
+            && change.target.as_ref().is_some_and(|target| has_to_go_back(node, tried, target, subject));
         return if is_ahead { pending(NOT_BEGUN.to_owned()) } else { None };
     };
     if node.is_manual() {
@@ -73,17 +86,23 @@ pub(super) fn not_fetched(node: &NodeEvidence, change: &Change) -> Option<Outcom
     pending(at(repo).map_or_else(|| format!("it does not have {repo} yet"), |at| format!("it is at revision {at}")))
 }
 
-/// A stopped rollout takes revisions back, and a restore may give their numbers to other commits.
-fn has_to_go_back(report: &NodeReport, target: &Target) -> bool {
-    let is_beyond = |(repo, head): (&String, &ec_wire::Head)| {
-        target.repos.get(repo).is_some_and(|wanted| head.revision >= wanted.revision && head != wanted)
+/// A stopped rollout and a pin take revisions back, and a restore may give their numbers to other commits.
+fn has_to_go_back(
+    node: &NodeEvidence,
+    tried: &BTreeMap<String, Head>,
+    target: &Target,
+    subject: Option<&Subject>,
+) -> bool {
+    let due = subject.and_then(|subject| target.pins.get(subject.name())).unwrap_or(target.unpinned());
+    let is_beyond = |(repo, head): (&String, &Head)| {
+        due.get(repo).is_some_and(|wanted| head.revision >= wanted.revision && head != wanted)
     };
-    is_outdated(report, target) && report.repos.iter().any(is_beyond)
+    is_outdated(node, target) && tried.iter().any(is_beyond)
 }
 
 /// Whether the node has a newer target than that of its report. A freeze raises the serial and keeps the revisions.
-pub(super) fn is_outdated(report: &NodeReport, target: &Target) -> bool {
-    report.serial < target.serial && report.repos != target.repos
+pub(super) fn is_outdated(node: &NodeEvidence, target: &Target) -> bool {
+    node.report().is_some_and(|report| report.serial < target.serial) && !node.has_tried(target)
 }
 
 /// Says what the agent is doing, unless its report is final.
@@ -111,13 +130,13 @@ pub fn health_with_target(node: &NodeEvidence, target: Option<&Target>) -> (Node
     if let Some(why) = node.doubt() {
         return (NodeHealth::Unknown, Some(why.to_owned()));
     }
-    if !node.is_manual() && target.is_some_and(|target| is_outdated(report, target)) {
+    if !node.is_manual() && target.is_some_and(|target| is_outdated(node, target)) {
         return (NodeHealth::Pending, Some(NOT_BEGUN.into()));
     }
     match (failure(report), activity(report)) {
         (Some(why), _) => (NodeHealth::Failed, Some(why)),
         (None, Some(why)) => (NodeHealth::Pending, Some(why)),
-        _ if node.is_manual() && target.is_some_and(|target| target.repos != report.repos) => {
+        _ if node.is_manual() && target.is_some_and(|target| !node.has_tried(target)) => {
             (NodeHealth::Manual, Some(BY_HAND.into()))
         }
         _ => (NodeHealth::Healthy, None),

@@ -105,8 +105,7 @@ fn of_whole_update(node: &NodeEvidence, change: &Change) -> Option<Outcome> {
 
 /// A newer target includes the change, and may correct it.
 fn unless_retried(node: &NodeEvidence, change: &Change, outcome: Outcome) -> Outcome {
-    let has_newer_target =
-        node.report().zip(change.target.as_ref()).is_some_and(|(report, target)| is_outdated(report, target));
+    let has_newer_target = change.target.as_ref().is_some_and(|target| is_outdated(node, target));
     match outcome {
         Outcome::Failed(failure) | Outcome::Blocked(_, failure) if has_newer_target && !node.is_manual() => {
             Outcome::Pending(Awaited::Update(failure.reason))

@@ -45,11 +45,12 @@ pub fn judge(node: &NodeEvidence, change: &Change) -> Verdict {
 /// The first rule that applies decides.
 fn judge_changed(node: &NodeEvidence, change: &Change, subject: &Subject) -> Outcome {
     arrival::stopped(change)
+        .or_else(|| arrival::pinned(change, subject))
         .or_else(|| failures::refused_by_program(node, change, subject))
         .or_else(|| failures::blocked_in_ring(node, change, subject))
         .or_else(|| arrival::away(node, change, subject))
         .or_else(|| arrival::unheard(node))
-        .or_else(|| arrival::not_fetched(node, change))
+        .or_else(|| arrival::not_fetched(node, change, Some(subject)))
         .or_else(|| failures::not_accepted(node, change, subject))
         .unwrap_or_else(|| in_use::judge(node, change, subject))
 }
@@ -58,13 +59,15 @@ fn judge_changed(node: &NodeEvidence, change: &Change, subject: &Subject) -> Out
 fn judge_rest(node: &NodeEvidence, change: &Change) -> Outcome {
     // The silence of a managed node matters only to what changes there, and that has an outcome of its own.
     let may_be_read = change.is_in_layers && !node.is_managed();
+    let read = may_be_read.then_some(&Subject::WorkingCopy);
     arrival::stopped(change)
+        .or_else(|| arrival::pinned(change, read?))
         .or_else(|| {
             failures::refused_by_program(node, change, &Subject::WorkingCopy).filter(|_| change.counts_all_refusals)
         })
         .or_else(|| (node.is_silent() && !may_be_read).then_some(Outcome::Untouched))
         .or_else(|| arrival::unheard(node))
-        .or_else(|| arrival::not_fetched(node, change))
+        .or_else(|| arrival::not_fetched(node, change, read))
         .or_else(|| failures::rest_not_accepted(node, change))
         .unwrap_or(if may_be_read { Outcome::Proven } else { Outcome::Untouched })
 }
@@ -152,7 +155,10 @@ impl Change {
         if self.includes_all {
             let held = node.held().into_iter().flat_map(BTreeMap::keys);
             let down = node.down().map(|(name, _)| name);
-            subjects.extend(held.chain(down).chain(node.probations().keys()).map(|name| Subject::named(name)));
+            let pinned = self.target.iter().flat_map(|target| target.pins.keys()).chain(node.pinned());
+            subjects.extend(
+                held.chain(down).chain(pinned).chain(node.probations().keys()).map(|name| Subject::named(name)),
+            );
             subjects.extend(node.daemons().keys().cloned().map(Subject::Daemon));
             subjects.insert(Subject::WorkingCopy);
         }
@@ -253,6 +259,8 @@ pub enum Obstacle {
     Node,
     /// An edit by hand, or a file that the machine had before.
     Edit,
+    /// The servers keep it at earlier revisions.
+    Pin,
     /// The repository is frozen.
     Conflict,
 }

@@ -91,8 +91,16 @@ impl Node {
     }
 
     fn with_held(mut self, service: &str, held: HeldService) -> Self {
-        let partial = self.report.partial.get_or_insert(Partial { revisions: heads(5), held: BTreeMap::new() });
+        let partial = self.report.partial.get_or_insert(Partial { revisions: heads(5), ..Partial::default() });
         partial.held.insert(service.to_owned(), held);
+        self
+    }
+
+    /// It has accepted a target in which this service is pinned.
+    pub(crate) fn pinned(mut self, service: &str, revision: u64) -> Self {
+        self.report.pins.insert(service.to_owned(), heads(revision));
+        let partial = self.report.partial.get_or_insert(Partial { revisions: heads(5), ..Partial::default() });
+        partial.pins.clone_from(&self.report.pins);
         self
     }
 

@@ -9,7 +9,7 @@ use super::testing::{Node, heads};
 use super::*;
 
 fn target(revision: u64) -> Target {
-    Target { serial: revision, repos: heads(revision), frozen: Vec::new() }
+    Target { serial: revision, repos: heads(revision), ..Target::default() }
 }
 
 /// Revision 5, which changes the service `web`.
@@ -135,4 +135,49 @@ fn warnings_of_successful_steps_are_shown() {
     node.report.progress.steps[1].output = "warning: part of a failure".into();
     assert_eq!(judged(&node, &change()).warnings, ["wall: a table is gone"]);
     assert!(judged(&node.at(4), &change()).warnings.is_empty());
+}
+
+/// Revision 5, with a newer serial than that of any report.
+fn target_with_pin(service: &str, revision: u64) -> Target {
+    Target::new(6, heads(5), [(service.to_owned(), heads(revision))].into())
+}
+
+#[test]
+fn pin_blocks_only_its_service() {
+    let pinning = |service| Change { target: Some(target_with_pin(service, 4)), ..change() };
+    for node in [Node::healthy(), Node::healthy().pinned("web", 4), Node::healthy().silent()] {
+        let judged = judged(&node, &pinning("web"));
+        assert_eq!(judged.outcome, Some(NodeOutcome::Blocked));
+        assert_eq!(judged.reason.as_deref(), Some("web stays at r4 of default"));
+    }
+    let node = Node::healthy().pinned("mail", 4);
+    assert_eq!(outcome(&node, &pinning("mail")), NodeOutcome::Proven);
+    assert_eq!(outcome(&node, &Change { includes_all: true, ..pinning("mail") }), NodeOutcome::Blocked);
+}
+
+#[test]
+fn report_with_a_pin_proves_nothing_after_its_end() {
+    let unpinned = Change { target: Some(Target { serial: 6, ..target(5) }), ..change() };
+    let node = Node::healthy().pinned("web", 4);
+    assert_eq!(outcome(&node, &unpinned), NodeOutcome::Pending);
+    let whole = Change { subjects: BTreeSet::new(), includes_all: true, ..unpinned.clone() };
+    assert_eq!(outcome(&node, &whole), NodeOutcome::Pending);
+    assert_eq!(outcome(&Node::healthy().pinned("mail", 4), &unpinned), NodeOutcome::Proven);
+}
+
+#[test]
+fn node_is_pending_until_it_has_its_pins() {
+    let health = |node: Node| health_with_target(&node.evidence(), Some(&target_with_pin("web", 4))).0;
+    assert_eq!(health(Node::healthy()), NodeHealth::Pending);
+    assert_eq!(health(Node::healthy().failing("web", FailureCause::Change)), NodeHealth::Pending);
+    assert_eq!(health(Node::healthy().pinned("web", 3)), NodeHealth::Pending);
+    assert_eq!(health(Node::healthy().pinned("web", 4)), NodeHealth::Healthy);
+}
+
+#[test]
+fn pinned_service_runs_its_own_revisions() {
+    for state in [ReportState::Healthy, ReportState::Applied] {
+        let node = Node::healthy().pinned("web", 3).in_state(state).evidence();
+        assert_eq!([node.runs_of("web"), node.runs_of("mail")], [&heads(3), &heads(5)]);
+    }
 }

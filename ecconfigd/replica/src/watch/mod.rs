@@ -13,7 +13,7 @@ mod hub;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -21,7 +21,7 @@ use futures::Stream;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::entry::{NodeName, RepoName, RevisionRecord, TargetRecord};
+use crate::entry::{Head, NodeName, RepoName, RevisionRecord, StopsRecord, TargetRecord};
 #[cfg(test)]
 use crate::sim::mutants::{self, Mutant};
 use crate::state::State;
@@ -47,10 +47,15 @@ impl Event {
     }
 }
 
-/// A subcluster's target, with its `ec_wire::Target` serialized once for all watchers.
+type Heads = BTreeMap<RepoName, Head>;
+
+/// A target, with its `ec_wire::Target` serialized once for all nodes that have it.
 #[derive(Debug, PartialEq, Eq)]
 pub struct TargetEvent {
+    /// For all that has no pin.
     pub record: TargetRecord,
+    /// By service.
+    pub pins: BTreeMap<String, Heads>,
     /// The frozen repositories: nodes do not take their new revisions.
     pub frozen: Vec<RepoName>,
     pub json: Bytes,
@@ -58,12 +63,25 @@ pub struct TargetEvent {
 
 impl TargetEvent {
     pub fn new(record: TargetRecord, frozen: Vec<RepoName>) -> Arc<TargetEvent> {
-        let json = serde_json::to_vec(&record.api(&frozen)).expect("a target is JSON").into();
-        Arc::new(TargetEvent { record, frozen, json })
+        Self::with_pins(record, BTreeMap::new(), frozen)
+    }
+
+    fn with_pins(record: TargetRecord, pins: BTreeMap<String, Heads>, frozen: Vec<RepoName>) -> Arc<TargetEvent> {
+        let mut event = TargetEvent { record, pins, frozen, json: Bytes::new() };
+        event.json = serde_json::to_vec(&event.api()).expect("a target is JSON").into();
+        Arc::new(event)
+    }
+
+    /// Returns the revisions that a service has to run.
+    pub fn due(&self, service: &str) -> &Heads {
+        self.pins.get(service).unwrap_or(&self.record.repos)
     }
 
     pub fn api(&self) -> ec_wire::Target {
-        self.record.api(&self.frozen)
+        let named = |heads: &Heads| heads.iter().map(|(repo, head)| (repo.to_string(), (*head).into())).collect();
+        let pins = self.pins.iter().map(|(service, pin)| (service.clone(), named(pin))).collect();
+        let frozen = self.frozen.iter().map(ToString::to_string).collect();
+        ec_wire::Target { frozen, ..ec_wire::Target::new(self.record.serial, named(&self.record.repos), pins) }
     }
 }
 
@@ -73,6 +91,7 @@ pub struct SubclusterTargets {
     /// Of all nodes that no running rollout has reached.
     pub usual: Arc<TargetEvent>,
     pub ahead: Option<Arc<Ahead>>,
+    pub stops: Option<Arc<StopsRecord>>,
 }
 
 /// The target of the rings that a running rollout has reached.
@@ -84,9 +103,14 @@ pub struct Ahead {
 }
 
 impl SubclusterTargets {
-    pub fn of(&self, node: &NodeName) -> &Arc<TargetEvent> {
+    pub fn of(&self, node: &NodeName) -> Arc<TargetEvent> {
         let has_reached = |ahead: &&Arc<Ahead>| ahead.nodes.as_ref().is_none_or(|nodes| nodes.contains(node));
-        self.ahead.as_ref().filter(has_reached).map_or(&self.usual, |ahead| &ahead.target)
+        let shared = self.ahead.as_ref().filter(has_reached).map_or(&self.usual, |ahead| &ahead.target);
+        let pins = self.stops.as_ref().map(|stops| stops.pins_on(node, &shared.record.repos)).unwrap_or_default();
+        if pins.is_empty() {
+            return Arc::clone(shared);
+        }
+        TargetEvent::with_pins(shared.record.clone(), pins, shared.frozen.clone())
     }
 }
 
@@ -238,7 +262,7 @@ impl TargetWatch {
             if self.closed.is_cancelled() {
                 return None;
             }
-            let target = self.targets.borrow_and_update().of(&self.node).clone();
+            let target = self.targets.borrow_and_update().of(&self.node);
             let serial = target.record.serial;
             // A caller with a serial above ours followed another cluster or subcluster; waiting until ours
             // exceeds it would skip targets. The caller of this module has already ruled out that only this

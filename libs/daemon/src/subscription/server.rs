@@ -343,7 +343,7 @@ mod tests {
         let target = Target {
             serial: 1,
             repos: [("east".into(), head("e")), ("global".into(), head("g"))].into(),
-            frozen: Vec::new(),
+            ..Target::default()
         };
         assert_eq!(locate(&target, "global/cluster.toml").unwrap(), ("global", &head("g"), "cluster.toml"));
         assert_eq!(locate(&target, "default/x").unwrap(), ("east", &head("e"), "default/x"));

@@ -226,6 +226,7 @@ impl Report {
         progress.steps.retain(|step| !step.is_old_form());
         let mut report = Self {
             progress,
+            pins: BTreeMap::new(),
             declarations,
             runs: BTreeMap::new(),
             services: BTreeMap::new(),

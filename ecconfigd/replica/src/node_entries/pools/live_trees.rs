@@ -20,15 +20,16 @@ use crate::state::View;
 /// former text. Blocks.
 pub(super) fn check(core: &Core, global: Head, text: &str) -> Result<()> {
     let view = core.pools().view();
-    for subcluster in view.rollouts.keys() {
+    for subcluster in view.targets.keys() {
         let usual = view.targets.get(subcluster).map(|target| &target.record);
         let ahead = view.ahead.get(subcluster).map(|ahead| &ahead.target.record);
         let mut checked = BTreeSet::from_iter(view.head(subcluster).map(|newest| newest.revision));
         let targets = [usual, ahead].into_iter().flatten().map(|target| &target.repos);
         let staying = rollout::staying_services(&view, subcluster).map(|(_, staying)| &staying.reached);
-        for head in targets.chain(staying).filter_map(|heads| heads.get(subcluster)) {
+        let pinned = view.stops.get(subcluster).into_iter().flat_map(|stops| stops.heads_in(subcluster));
+        for head in targets.chain(staying).filter_map(|heads| heads.get(subcluster).copied()).chain(pinned) {
             if checked.insert(head.revision) {
-                check_at(core, &view, subcluster, *head, global, text)?;
+                check_at(core, &view, subcluster, head, global, text)?;
             }
         }
     }

@@ -102,7 +102,8 @@ impl World {
 
     fn observed(&self) -> Observations {
         let observe = |(node, seen): (&NodeName, &Sighting)| {
-            let change = change_on(node, &self.rollout.target, Some(&self.rollout), self.affected_nodes.as_ref());
+            let target = crate::watch::TargetEvent::new(self.rollout.target.clone(), Vec::new());
+            let change = change_on(node, &target, Some(&self.rollout), self.affected_nodes.as_ref());
             (node.clone(), Observation::new(seen.clone(), change))
         };
         self.nodes.iter().map(observe).collect()

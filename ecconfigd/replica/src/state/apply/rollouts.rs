@@ -12,7 +12,7 @@ use std::sync::Arc;
 use super::{Applying, check_invariant};
 use crate::entry::{
     AffectedNodesRecord, CarriedRecord, Head, IdempotencyKey, Op, Outcome, RepoName, RevertsRecord, RolloutRecord,
-    TargetRecord, versions,
+    Stop, StopsRecord, TargetRecord, versions,
 };
 use crate::state::db::StateError;
 use crate::state::keys;
@@ -33,6 +33,9 @@ impl Applying<'_, '_> {
             Op::SetReverts { expected, .. } => self.view.reverts.version != *expected,
             Op::SetCarried { subcluster, expected, .. } => {
                 self.view.carried.get(subcluster).map_or(0, |record| record.version) != *expected
+            }
+            Op::SetStops { subcluster, expected, .. } => {
+                self.view.stops.get(subcluster).map_or(0, |record| record.version) != *expected
             }
             _ => false,
         }
@@ -115,10 +118,32 @@ impl Applying<'_, '_> {
         Ok(Outcome::Done)
     }
 
-    /// Forgets the rollouts of a subcluster that is deleted, and what is to be reverted there.
+    pub(super) fn set_stops(
+        &mut self,
+        subcluster: &RepoName,
+        expected: u64,
+        stops: &[Stop],
+    ) -> Result<Outcome, StateError> {
+        if !self.view.targets.contains_key(subcluster) {
+            return Ok(Outcome::NotFound);
+        }
+        if self.is_outdated {
+            return Ok(Outcome::Refused(CHANGED.into()));
+        }
+        let record = StopsRecord { version: expected + 1, stops: stops.to_vec() };
+        self.table.put_record(&keys::stops(subcluster), &record)?;
+        Arc::make_mut(&mut self.view.stops).insert(subcluster.clone(), Arc::new(record));
+        self.renumber(subcluster, None)?;
+        Ok(Outcome::Done)
+    }
+
+    /// Forgets the rollouts and stops of a subcluster that is deleted, and what is to be reverted there.
     pub(super) fn end_rollouts(&mut self, subcluster: &RepoName) -> Result<(), StateError> {
         self.remove_rollout(subcluster)?;
         // Every write is hashed, so an entry of a released server must cause no further one.
+        if Arc::make_mut(&mut self.view.stops).remove(subcluster).is_some() {
+            self.table.remove(&keys::stops(subcluster))?;
+        }
         if self.view.version >= versions::PARTIAL_UPDATES {
             self.table.remove(&keys::together(subcluster))?;
         }
@@ -226,22 +251,28 @@ impl Applying<'_, '_> {
 
     /// Notifies the nodes of a subcluster with rollouts that a repository was frozen or thawed.
     fn update_frozen(&mut self, name: &RepoName) -> Result<(), StateError> {
-        let known = self.view.targets[name].clone();
-        if known.frozen == self.view.frozen(name) {
+        if self.view.targets[name].frozen == self.view.frozen(name) {
             return Ok(());
         }
-        let mut record = self.view.rollouts[name].as_ref().clone();
+        // While they are frozen, the nodes cannot finish.
+        self.renumber(name, Some(self.view.clock_ms))
+    }
+
+    /// Gives the targets of a subcluster new serials with the same revisions. `ring_clock_ms` begins a ring's time anew.
+    fn renumber(&mut self, name: &RepoName, ring_clock_ms: Option<u64>) -> Result<(), StateError> {
+        let known = self.view.targets[name].record.clone();
+        let Some(mut record) = self.view.rollouts.get(name).map(|record| record.as_ref().clone()) else {
+            return self.set_target(name, TargetRecord { serial: known.serial + 1, ..known });
+        };
         let running = record.newest.as_mut().filter(|rollout| rollout.is_running());
-        let newest = running.as_ref().map_or(0, |rollout| rollout.target.serial).max(known.record.serial);
-        let target = TargetRecord { serial: newest + 1, repos: known.record.repos.clone() };
+        let newest = running.as_ref().map_or(0, |rollout| rollout.target.serial).max(known.serial);
         if let Some(rollout) = running {
             rollout.target.serial = newest + 2;
-            // While they are frozen, the nodes cannot finish.
-            rollout.ring_clock_ms = self.view.clock_ms;
+            rollout.ring_clock_ms = ring_clock_ms.unwrap_or(rollout.ring_clock_ms);
         }
         // A leader that decides at the same time must not use the same serials.
         record.version += 1;
-        self.set_target(name, target)?;
+        self.set_target(name, TargetRecord { serial: newest + 1, ..known })?;
         self.put_rollout(name, record)?;
         self.notify_targets(name);
         Ok(())

@@ -194,7 +194,11 @@ impl<'a> Case<'a> {
 
     /// A node is missing if the scope does not need its impact, or if the plans cannot be compared.
     fn impacts(&self, followers: &[&Follower]) -> BTreeMap<NodeName, Arc<Impact>> {
-        let is_needed = |follower: &&&Follower| self.scope != Scope::States || !is_plain(&follower.evidence);
+        let targets = self.effects.state.view().targets_of(self.subcluster);
+        let has_pins = |node: &NodeName| targets.as_ref().is_some_and(|targets| !targets.of(node).pins.is_empty());
+        let is_needed = |follower: &&&Follower| {
+            self.scope != Scope::States || !is_plain(&follower.evidence) || has_pins(&follower.node.name)
+        };
         let nodes: Vec<&NodeRecord> = followers.iter().filter(is_needed).map(|follower| &*follower.node).collect();
         if nodes.is_empty() || self.revision == 0 {
             return BTreeMap::new();
@@ -222,7 +226,7 @@ impl<'a> Case<'a> {
         }
         if let (Some(undone), Some(target)) = (self.undone, &change.target) {
             change.ranges =
-                target.repos.iter().map(|(repo, head)| (repo.clone(), (head.revision, head.revision))).collect();
+                target.unpinned().iter().map(|(repo, head)| (repo.clone(), (head.revision, head.revision))).collect();
             change.undoes = Some((self.repo.to_string(), undone));
         }
         if self.scope == Scope::WholeNodes {
@@ -281,7 +285,8 @@ fn add_impact(change: &mut Change, impact: &Impact) {
 fn is_plain(node: &NodeEvidence) -> bool {
     let are_daemons_well =
         node.daemons().values().all(|daemon| daemon.state == ec_wire::daemon_report::Uptake::InEffect);
-    !node.is_silent() && !node.has_failed_or_holds() && node.probations().is_empty() && are_daemons_well
+    let is_uniform = !node.has_failed_or_holds() && node.pinned().next().is_none();
+    !node.is_silent() && is_uniform && node.probations().is_empty() && are_daemons_well
 }
 
 /// Returns a changed service that waits for a failed one, unless the failed one is changed itself.

@@ -11,7 +11,7 @@ use ec_wire::names::item_name_error;
 use ec_wire::report::{Partial, Probation, Report, SKIPPED_HEALTH};
 use ec_wire::text::printable;
 use ec_wire::uptime::Uptime;
-use ec_wire::{FailureCause, Head, NOT_FOUND_STATUS, NodeFailure, NodeReport, ReportState, ServiceState};
+use ec_wire::{FailureCause, Head, NOT_FOUND_STATUS, NodeFailure, NodeReport, Pins, ReportState, ServiceState};
 
 use super::{STEP_WARNINGS, first_line};
 
@@ -28,6 +28,10 @@ pub(super) struct Evidence {
     pub(super) partial: Option<Partial>,
     /// The revisions of the services that stay at later ones than the others.
     pub(super) staying: BTreeMap<String, BTreeMap<String, Head>>,
+    /// What the node runs, if that has pins.
+    pub(super) pinned: Option<Partial>,
+    /// Those of the target that the report is about.
+    pub(super) tried_pins: Pins,
     pub(super) probations: BTreeMap<String, Probation>,
     /// A skipped reload is no such evidence: the update itself may have stopped the unit.
     pub(super) failed_before: BTreeSet<String>,
@@ -41,7 +45,8 @@ impl Evidence {
     pub(super) fn of(whole: &Report) -> Evidence {
         let report = &whole.progress;
         let line = |text: Option<String>| text.as_deref().map(first_line);
-        let mut partial = whole.partial.clone();
+        let mut partial = whole.partial.clone().map(harmless_partial);
+        let pinned = partial.clone().filter(|partial| !partial.pins.is_empty());
         let staying = partial.as_mut().map(take_staying).unwrap_or_default();
         let is_partial = |partial: &Partial| !partial.held.is_empty() && report.state != ReportState::Healthy;
         let mut evidence = Evidence {
@@ -49,8 +54,10 @@ impl Evidence {
             services: BTreeMap::new(),
             failure: whole.failure.clone().or_else(|| failed_command(report)),
             installs: whole.declarations.directories().into_iter().map(printable).collect(),
-            partial: partial.filter(is_partial).map(harmless_partial),
+            partial: partial.filter(is_partial),
             staying,
+            pinned,
+            tried_pins: harmless_pins(whole.pins.clone()),
             probations: BTreeMap::new(),
             failed_before: BTreeSet::new(),
             is_managed: whole.declarations.systems.is_some(),
@@ -91,7 +98,7 @@ fn is_name(name: &str) -> bool {
 
 /// Removes the services that stay, and returns their revisions.
 fn take_staying(partial: &mut Partial) -> BTreeMap<String, BTreeMap<String, Head>> {
-    let Partial { revisions, held } = partial;
+    let Partial { revisions, held, .. } = partial;
     held.extract_if(.., |_, service| service.stays(revisions)).map(|(name, service)| (name, service.runs)).collect()
 }
 
@@ -109,11 +116,20 @@ fn harmless_update(mut update: Update) -> Update {
     update
 }
 
+fn is_subject(name: &str) -> bool {
+    is_name(name) || name == WORKING_COPY
+}
+
+fn harmless_pins(mut pins: Pins) -> Pins {
+    pins.retain(|name, _| is_subject(name));
+    pins
+}
+
 fn harmless_partial(mut partial: Partial) -> Partial {
-    let is_known = |name: &String| is_name(name) || name == WORKING_COPY;
-    partial.held.retain(|name, _| is_known(name));
+    partial.pins = harmless_pins(partial.pins);
+    partial.held.retain(|name, _| is_subject(name));
     for service in partial.held.values_mut() {
-        service.behind = service.behind.take().filter(is_known);
+        service.behind = service.behind.take().filter(|name| is_subject(name));
         service.failure = service.failure.take().map(harmless_failure);
         service.reason = first_line(&service.reason);
     }

@@ -174,18 +174,28 @@ impl NodeEvidence {
     pub fn runs_of(&self, service: &str) -> &BTreeMap<String, Head> {
         let held = self.evidence.partial.as_ref().and_then(|partial| partial.held.get(service));
         let own = self.evidence.staying.get(service).or(held.map(|held| &held.runs));
-        own.unwrap_or(self.runs_of_others())
+        own.or_else(|| self.evidence.pinned.as_ref()?.pins.get(service)).unwrap_or(self.runs_of_others())
     }
 
-    /// The revisions of the services that have not failed, do not wait, and do not stay.
+    /// The services that have a pin in what the node runs, or in what it has tried.
+    pub(crate) fn pinned(&self) -> impl Iterator<Item = &String> {
+        self.evidence.pinned.iter().flat_map(|pinned| pinned.pins.keys()).chain(self.evidence.tried_pins.keys())
+    }
+
+    /// The revisions of the services that have not failed, do not wait, do not stay, and have no pin.
     pub(crate) fn runs_of_others(&self) -> &BTreeMap<String, Head> {
-        self.evidence.partial.as_ref().map_or(self.runs(), |partial| &partial.revisions)
+        let partial = self.evidence.partial.as_ref().or(self.evidence.pinned.as_ref());
+        partial.map_or(self.runs(), |partial| &partial.revisions)
     }
 
     /// The services that have failed or wait, if the node has failed and all others have the revisions that it has tried.
     pub fn held(&self) -> Option<&BTreeMap<String, HeldService>> {
         let report = self.report.as_ref().filter(|report| failure(report).is_some())?;
-        let partial = self.evidence.partial.as_ref().filter(|partial| partial.revisions == report.repos)?;
+        let partial = self
+            .evidence
+            .partial
+            .as_ref()
+            .filter(|partial| partial.revisions == report.repos && partial.pins == self.evidence.tried_pins)?;
         // A failure of the whole node, such as a full disk, may follow that of a service.
         let failed = self.evidence.failure.as_ref()?.service.as_ref()?;
         partial.held.contains_key(failed).then_some(&partial.held)
@@ -230,6 +240,16 @@ impl NodeEvidence {
     /// The revisions that the newest report is about.
     pub(crate) fn tried(&self) -> Option<&BTreeMap<String, Head>> {
         self.report.as_ref().map(|report| &report.repos)
+    }
+
+    /// The pin of a service in the target that the newest report is about.
+    pub(crate) fn tried_pin(&self, service: &str) -> Option<&BTreeMap<String, Head>> {
+        self.evidence.tried_pins.get(service)
+    }
+
+    /// Whether the newest report is about a target that wants the same as this one.
+    pub(crate) fn has_tried(&self, target: &Target) -> bool {
+        self.tried() == Some(target.unpinned()) && self.evidence.tried_pins == target.pins
     }
 
     /// The node's services. An agent reports only changes, so its word holds only while it is heard.
@@ -372,7 +392,7 @@ mod tests {
     }
 
     fn target(serial: u64, revision: u64) -> Target {
-        Target { serial, repos: [("default".to_owned(), head(revision))].into(), frozen: Vec::new() }
+        Target { serial, repos: [("default".to_owned(), head(revision))].into(), ..Target::default() }
     }
 
     fn report(serial: u64, revision: u64, state: ReportState, detail: &str) -> NodeReport {
