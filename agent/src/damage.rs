@@ -108,7 +108,7 @@ impl Stores {
         store: &Store,
         target: &Target,
     ) -> Result<(), UpdateError> {
-        let wanted = update::targets_of(&self.wc, &target.repos)?.get(repo).map(|target| target.commit);
+        let wanted = update::targets_of(&self.wc, target.unpinned())?.get(repo).map(|target| target.commit);
         if let Some(commit) = wanted {
             update::request_commit(&cluster.client, store, repo, commit, &[]).await?;
         }

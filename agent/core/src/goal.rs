@@ -43,12 +43,11 @@ impl Goal {
             target.keep_frozen(current);
             target.repos
         };
-        let (rest, pins) = (target.unpinned(), &target.pins);
         let mut kept = Pins::new();
-        for name in pins.keys().chain(current.pins.keys()) {
-            kept.insert(name.clone(), keeping(pins.get(name).unwrap_or(rest), current.due(name)));
+        for name in target.pins.keys().chain(current.pins.keys()) {
+            kept.insert(name.clone(), keeping(target.due(name), current.due(name)));
         }
-        Self::new(target.serial, keeping(rest, &current.revisions), kept)
+        Self::new(target.serial, keeping(target.unpinned(), &current.revisions), kept)
     }
 
     /// Returns the revisions of a node that has reached it.

@@ -16,7 +16,7 @@ use crate::refusal::blame;
 use crate::revisions::revision_in;
 use crate::ties::Split;
 use crate::work::files::Compared;
-use crate::{Entry, Failure, Goal, Heads, NodeRevisions, Services};
+use crate::{Entry, Failure, Goal, Heads, NodeRevisions, Pins, Services};
 
 /// What a node says of a return that has restored its files.
 const WENT_BACK: &str = "this node went back by itself";
@@ -28,6 +28,8 @@ pub(crate) struct Return {
     pub(crate) failure: Failure,
     /// The accepted revisions when it began.
     pub(crate) left: Heads,
+    #[serde(default, skip_serializing_if = "Pins::is_empty")]
+    pub(crate) left_pins: Pins,
     pub(crate) moves_tree: bool,
     /// The target that is not tried again. Without one, the node waits for the cluster's decision.
     pub(crate) rejects: Option<Goal>,
@@ -78,6 +80,7 @@ impl Return {
             entry,
             failure,
             left: accepted.revisions.clone(),
+            left_pins: accepted.pins.clone(),
             moves_tree,
             rejects,
             partial,
@@ -104,6 +107,7 @@ impl Return {
             entry,
             failure,
             left: accepted.revisions.clone(),
+            left_pins: accepted.pins.clone(),
             moves_tree: rest.tree() != accepted.tree(),
             rejects: Some(goal),
             partial: Some(rest),

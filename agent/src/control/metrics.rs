@@ -58,7 +58,7 @@ impl Metrics {
             _ => false,
         };
         self.healthy.set(is_healthy.into());
-        let targets = status.target.into_iter().flat_map(|target| target.repos);
+        let targets = status.target.into_iter().flat_map(|target| target.unpinned().clone());
         let reports = status.report.into_iter().flat_map(|report| report.repos);
         for (family, heads) in [(&self.target, targets.collect::<Vec<_>>()), (&self.reported, reports.collect())] {
             // A repository may have been replaced by another one.

@@ -92,7 +92,7 @@ pub(super) async fn retry(
 fn retrying(node: &NodeInfo) -> Question {
     let mut effects = Vec::new();
     let mut difference = None;
-    for (repo, target) in node.target.iter().flat_map(|target| &target.repos) {
+    for (repo, target) in node.target.iter().flat_map(|target| target.unpinned()) {
         let to = target.revision;
         if let Some(from) = node.runs.get(repo).map(|head| head.revision).filter(|from| *from != to) {
             effects.push(format!("The node goes from r{from} to r{to} of {repo}."));
@@ -182,7 +182,7 @@ impl Node {
                 }
                 @if let Some(target) = &info.target {
                     dt { "Target" }
-                    dd { @for (repo, head) in &target.repos { span.item { (revision(repo, head)) } } }
+                    dd { @for (repo, head) in target.unpinned() { span.item { (revision(repo, head)) } } }
                 }
                 @if !info.labels.is_empty() { dt { "Labels" } dd { (info.labels.join(", ")) } }
                 @if !info.groups.is_empty() { dt { "Groups" } dd { (info.groups.join(", ")) } }

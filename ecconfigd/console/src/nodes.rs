@@ -134,7 +134,8 @@ fn pool_row(pool: &str, members: &[&NodeInfo]) -> Html {
 
 fn row(node: &NodeInfo) -> Html {
     let runs = revision_ranges(node).remove(&node.subcluster).map(|range| range.into_inner());
-    let target = node.target.as_ref().and_then(|target| target.repos.get(&node.subcluster)).map(|head| head.revision);
+    let target =
+        node.target.as_ref().and_then(|target| target.unpinned().get(&node.subcluster)).map(|head| head.revision);
     let reason = node.reason.as_deref().filter(|_| node.health != Some(NodeHealth::Healthy));
     html! {
         tr {

@@ -7,7 +7,6 @@ use ec_wire::{FailureCause, ReportState, StepReport};
 use super::attempt::Attempt;
 use super::chores::Settled;
 use crate::pursuit::{Pursuit, describe};
-use crate::revisions::target_at;
 use crate::steps::{self, Loaded, Plans, Restored};
 use crate::transition::{Course, Transition};
 use crate::{Failure, Goal, Halt, NodeRevisions, PendingUpdate, Refusal, Services, Setback};
@@ -283,8 +282,8 @@ impl Attempt<'_> {
 
         let record = &mut self.cx.ledger.record;
         record.accept(returning.revisions());
-        let about =
-            returning.rejects.as_ref().map_or_else(|| target_at(record.applied_serial, &returning.left), Goal::target);
+        let left = Goal::new(record.applied_serial, returning.left, returning.left_pins);
+        let about = returning.rejects.as_ref().unwrap_or(&left).target();
         record.rejected = None;
         if let Some(goal) = returning.rejects {
             record.reject(goal, false, self.cx.seen.tree.clone());

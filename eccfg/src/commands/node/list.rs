@@ -95,7 +95,7 @@ fn row(node: &NodeInfo, state: Option<&MemberState>) -> Vec<String> {
     let address = node.address.clone().unwrap_or_else(|| "-".to_owned());
     let runs = fleet::runs(node).unwrap_or_else(|| "-".to_owned());
     let target = agent_report(node).and(node.target.as_ref());
-    let target = target.map_or_else(|| "-".to_owned(), |target| revisions(&node.subcluster, &target.repos));
+    let target = target.map_or_else(|| "-".to_owned(), |target| revisions(&node.subcluster, target.unpinned()));
     let reported = [runs, target, configuration(node), heard(node.heard)];
     let reported = reported.map(|text| if node.hidden { "hidden".to_owned() } else { text });
     [node.name.clone(), node.subcluster.clone(), role, address]

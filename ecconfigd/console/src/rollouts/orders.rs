@@ -78,7 +78,7 @@ async fn question(visit: &Visit, shown: &Progress, action: RolloutAction) -> Res
     };
     // One rollout may bring several revisions.
     let targets = all.iter().filter(|node| question.nodes.contains(&node.name)).filter_map(|node| node.target.as_ref());
-    let oldest = targets.filter_map(|target| target.repos.get(repo)).map(|head| head.revision).min();
+    let oldest = targets.filter_map(|target| target.unpinned().get(repo)).map(|head| head.revision).min();
     question.difference = oldest.map(|from| repo_address(repo, &format!("compare?from={from}&to={revision}")));
     Ok(question)
 }

@@ -321,6 +321,8 @@ pub enum Op {
     /// Creates an invitation, or sets a password with one.
     Invitation(super::InvitationChange),
     /// Replaces the stops of a subcluster. The whole entry is refused if they have changed meanwhile.
+    ///
+    /// It renumbers the targets, and so has to come after a `SetRollout` of its entry.
     SetStops {
         subcluster: RepoName,
         expected: u64,

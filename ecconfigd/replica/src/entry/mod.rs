@@ -49,7 +49,7 @@ pub use invitations::{INVITATION_LETTER, InvitationChange, InvitationRecord};
 pub use join_tokens::{JoinTokenChange, JoinTokenTerms};
 pub use maintenance::MaintenanceRecord;
 pub use model::{
-    AGENT, Author, CertificateRecord, Head, MemberRecord, NodeKind, NodeRecord, NodeTokenRecord, RepoRecord,
+    AGENT, Author, CertificateRecord, Head, Heads, MemberRecord, NodeKind, NodeRecord, NodeTokenRecord, RepoRecord,
     ReportRecord, RevisionRecord, Role, TargetRecord, TokenRecord, UserRecord, rfc3339,
 };
 pub use moment::Moment;

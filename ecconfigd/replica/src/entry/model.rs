@@ -105,6 +105,9 @@ impl RevisionRecord {
     }
 }
 
+/// The revisions of a target.
+pub type Heads = BTreeMap<RepoName, Head>;
+
 /// The revisions that the nodes of a subcluster should run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TargetRecord {

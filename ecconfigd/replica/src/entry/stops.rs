@@ -6,10 +6,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::model::Head;
+use super::model::{Head, Heads};
 use super::names::{NodeName, RepoName};
-
-type Heads = BTreeMap<RepoName, Head>;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct StopsRecord {

@@ -9,13 +9,11 @@ use config_documents::schema::rollout_policy::{self, RolloutPolicy};
 use config_documents::{DocumentKind, Files as _, MemoryFiles, Mounted, conf};
 use repos::{Change, Oid, Reader, RepoPath};
 
+pub(crate) use crate::entry::Heads;
 use crate::entry::{Head, NodeName, NodeRecord, RepoName, RevisionRecord};
 use crate::error::{Error, Result};
 use crate::state::{State, View};
 use crate::tree_files::{TreeFiles, in_working_copy};
-
-/// The revisions of a target.
-pub(crate) type Heads = BTreeMap<RepoName, Head>;
 
 /// What `cluster.toml` says about a node.
 #[derive(Debug, Clone, Default)]

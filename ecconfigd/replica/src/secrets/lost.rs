@@ -7,10 +7,11 @@ use config_documents::secrets::Reference;
 use ec_wire::HeldSecret;
 
 use super::Secrets;
-use crate::entry::{NodeName, RepoName, SecretId};
+use crate::entry::{NodeName, NodeRecord, RepoName, SecretId};
 use crate::error::{Error, Result};
 use crate::revisions;
 use crate::state::View;
+use crate::watch::TargetEvent;
 
 impl Secrets<'_> {
     /// Returns the versions that the servers do not have, unless the node's target has a value for their secret that
@@ -25,12 +26,9 @@ impl Secrets<'_> {
         let record = self.core.nodes().get(node)?;
         let target = self.core.watches().target(node)?;
         let view = self.core.view();
-        let files = revisions::files(&view, &record.subcluster, &target.record.repos)?;
         let mut lost = Vec::new();
         for secret in held {
-            if !self.is_stored(&view, &secret)?
-                && !self.is_set_again(&view, &record.subcluster, &files, &secret.name)?
-            {
+            if !self.is_stored(&view, &secret)? && !self.is_set_again_in(&view, &record, &target, &secret.name)? {
                 lost.push(secret);
             }
         }
@@ -48,7 +46,16 @@ impl Secrets<'_> {
         Ok(false)
     }
 
-    /// `files` are those of the node's target.
+    /// Any service may use the secret, so the revisions of each pin need the new value too.
+    fn is_set_again_in(self, view: &View, node: &NodeRecord, target: &TargetEvent, name: &str) -> Result<bool> {
+        for heads in target.pins.values().chain([&target.record.repos]) {
+            if !self.is_set_again(view, &node.subcluster, &revisions::files(view, &node.subcluster, heads)?, name)? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
     fn is_set_again(self, view: &View, subcluster: &RepoName, files: &dyn Files, name: &str) -> Result<bool> {
         let Some(reference) = Reference::find(files, name).map_err(Error::internal)? else { return Ok(false) };
         let stored = self.core.replicated().state().secret(&SecretId::of(subcluster, &reference))?;

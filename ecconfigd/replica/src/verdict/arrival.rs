@@ -68,7 +68,7 @@ pub(super) fn unheard(node: &NodeEvidence) -> Option<Outcome> {
 pub(super) fn not_fetched(node: &NodeEvidence, change: &Change, subject: Option<&Subject>) -> Option<Outcome> {
     let pending = |why: String| Some(Outcome::Pending(Awaited::Update(why)));
     let Some(report) = node.report() else { return pending(NOT_REPORTED.to_owned()) };
-    let tried = subject.and_then(|subject| node.tried_pin(subject.name())).unwrap_or(&report.repos);
+    let tried = subject.and_then(|subject| node.tried_for(subject.name())).unwrap_or(&report.repos);
     let at = |repo: &String| tried.get(repo).map(|head| head.revision);
     let Some((repo, _)) = change.ranges.iter().find(|(repo, (_, upto))| at(repo) < Some(*upto)) else {
         let is_ahead = !node.is_manual()
@@ -93,7 +93,7 @@ fn has_to_go_back(
     target: &Target,
     subject: Option<&Subject>,
 ) -> bool {
-    let due = subject.and_then(|subject| target.pins.get(subject.name())).unwrap_or(target.unpinned());
+    let due = subject.map_or(target.unpinned(), |subject| target.due(subject.name()));
     let is_beyond = |(repo, head): (&String, &Head)| {
         due.get(repo).is_some_and(|wanted| head.revision >= wanted.revision && head != wanted)
     };

@@ -31,7 +31,7 @@ pub(super) fn blocked_in_ring(node: &NodeEvidence, change: &Change, subject: &Su
 /// `None` if the subject has accepted the change.
 pub(super) fn not_accepted(node: &NodeEvidence, change: &Change, subject: &Subject) -> Option<Outcome> {
     let name = subject.name();
-    if has_accepted_earlier(node, change, node.runs_of(name)) {
+    if has_accepted_earlier(node, change, node.runs_of(name), node.tried_for(name)) {
         return None;
     }
     let Some(held) = node.held() else { return of_whole_update(node, change) };
@@ -41,18 +41,23 @@ pub(super) fn not_accepted(node: &NodeEvidence, change: &Change, subject: &Subje
 
 /// The same for all that a change leaves alone. The failures of single services do not count.
 pub(super) fn rest_not_accepted(node: &NodeEvidence, change: &Change) -> Option<Outcome> {
-    if node.held().is_some() || has_accepted_earlier(node, change, node.runs_of_others()) {
+    if node.held().is_some() || has_accepted_earlier(node, change, node.runs_of_others(), node.tried()) {
         return None;
     }
     of_whole_update(node, change)
 }
 
 /// Whether `runs` has the change, and the report is about another update that has left it intact.
-pub(super) fn has_accepted_earlier(node: &NodeEvidence, change: &Change, runs: &BTreeMap<String, Head>) -> bool {
+pub(super) fn has_accepted_earlier(
+    node: &NodeEvidence,
+    change: &Change,
+    runs: &BTreeMap<String, Head>,
+    tried: Option<&BTreeMap<String, Head>>,
+) -> bool {
     let cause = node.failure().map(|failure| failure.cause);
     let has_relapsed = node.held().is_none()
         && matches!(cause, Some(FailureCause::RollbackFailed | FailureCause::WentBack | FailureCause::ServersWentBack));
-    change.is_in(runs) && Some(runs) != node.tried() && !has_relapsed
+    change.is_in(runs) && (Some(runs) != tried || node.has_tried_other_pins()) && !has_relapsed
 }
 
 fn of_held_service(node: &NodeEvidence, change: &Change, name: &str, held: &HeldService) -> Outcome {

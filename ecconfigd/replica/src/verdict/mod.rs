@@ -17,6 +17,7 @@ pub(crate) mod testing;
 #[cfg(test)]
 mod tests;
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use ec_wire::changes::WORKING_COPY;
@@ -35,10 +36,10 @@ pub fn judge(node: &NodeEvidence, change: &Change) -> Verdict {
         verdict.insert(Subject::Service(service.clone()), Outcome::Overridden);
     }
     for subject in change.subjects_on(node) {
-        let outcome = judge_changed(node, change, &subject);
+        let outcome = judge_changed(node, &change.for_subject(&subject), &subject);
         verdict.insert(subject, outcome);
     }
-    verdict.entry(Subject::WorkingCopy).or_insert_with(|| judge_rest(node, change));
+    verdict.entry(Subject::WorkingCopy).or_insert_with(|| judge_rest(node, &change.for_subject(&Subject::WorkingCopy)));
     verdict
 }
 
@@ -148,6 +149,19 @@ impl Change {
     /// Whether the node is affected, as far as that is known.
     pub fn is_affecting(&self) -> bool {
         self.includes_all || !self.subjects.is_empty()
+    }
+
+    /// A pinned subject needs no more than its pin of a repository that the change leaves alone.
+    fn for_subject(&self, subject: &Subject) -> Cow<'_, Self> {
+        let Some(pin) = self.target.as_ref().and_then(|target| target.pins.get(subject.name())) else {
+            return Cow::Borrowed(self);
+        };
+        let mut narrowed = self.clone();
+        for (repo, range) in narrowed.ranges.iter_mut().filter(|(_, (after, upto))| after == upto) {
+            let revision = range.1.min(revision_in(pin, repo));
+            *range = (revision, revision);
+        }
+        Cow::Owned(narrowed)
     }
 
     fn subjects_on(&self, node: &NodeEvidence) -> BTreeSet<Subject> {

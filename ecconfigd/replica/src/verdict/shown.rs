@@ -47,7 +47,7 @@ pub(crate) fn shown(node: &NodeEvidence, change: &Change, verdict: &Verdict, rep
 pub fn service_verdict(node: &NodeEvidence, target: &Target, service: &str, is_up_to_date: bool) -> ServiceVerdict {
     let subject = Subject::named(service);
     let mut change = Change { target: Some(target.clone()), subjects: [subject.clone()].into(), ..Change::default() };
-    for (repo, wanted) in &target.repos {
+    for (repo, wanted) in target.unpinned() {
         let runs = revision_in(node.runs_of(service), repo).min(wanted.revision);
         change.ranges.insert(repo.clone(), (0, if is_up_to_date { runs } else { wanted.revision }));
     }
@@ -146,7 +146,7 @@ fn daemon_warnings(node: &NodeEvidence, verdict: &Verdict) -> Vec<String> {
 
 /// Released clients expect this warning at the end.
 fn add_other_failure(node: &NodeEvidence, change: &Change, shown: &mut RolloutNode) {
-    if node.failure().is_some() && !has_accepted_earlier(node, change, node.runs()) {
+    if node.failure().is_some() && !has_accepted_earlier(node, change, node.runs(), node.tried()) {
         let failure = reported_failure(node);
         shown.warnings.push(format!("another change has failed: {}", failure.reason));
         shown.reason = Some(failure.reason);

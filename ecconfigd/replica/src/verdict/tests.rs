@@ -181,3 +181,29 @@ fn pinned_service_runs_its_own_revisions() {
         assert_eq!([node.runs_of("web"), node.runs_of("mail")], [&heads(3), &heads(5)]);
     }
 }
+
+#[test]
+fn pinned_service_is_judged_by_what_its_pin_has() {
+    let target = Some(Target { serial: 5, ..target_with_pin("web", 4) });
+    let node = Node::healthy().pinned("web", 4);
+    // The change is in another repository.
+    let elsewhere = Change { ranges: [("default".to_owned(), (5, 5))].into(), target, ..change() };
+    assert_eq!(outcome(&node, &elsewhere), NodeOutcome::Proven);
+    assert_eq!(outcome(&node.holding("web", FailureCause::RollbackFailed), &elsewhere), NodeOutcome::Failed);
+}
+
+#[test]
+fn refused_pin_fails_no_other_service() {
+    let mut node = Node::healthy().failing("mail", FailureCause::Change);
+    node.report.pins.insert("mail".to_owned(), heads(4));
+    node.report.runs = heads(5);
+    let change = Change { target: Some(target_with_pin("mail", 4)), ..change() };
+    assert_eq!(outcome(&node, &change), NodeOutcome::Proven);
+}
+
+#[test]
+fn pin_of_the_working_copy_excuses_no_service() {
+    let node = Node::healthy().pinned(WORKING_COPY, 3).holding("web", FailureCause::Change).evidence();
+    let verdict = service_verdict(&node, &target_with_pin(WORKING_COPY, 3), "web", false);
+    assert_eq!(verdict.outcome, NodeOutcome::Failed);
+}

@@ -21,7 +21,7 @@ use futures::Stream;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::entry::{Head, NodeName, RepoName, RevisionRecord, StopsRecord, TargetRecord};
+use crate::entry::{Heads, NodeName, RepoName, RevisionRecord, StopsRecord, TargetRecord};
 #[cfg(test)]
 use crate::sim::mutants::{self, Mutant};
 use crate::state::State;
@@ -46,8 +46,6 @@ impl Event {
         Arc::new(Event { record, json })
     }
 }
-
-type Heads = BTreeMap<RepoName, Head>;
 
 /// A target, with its `ec_wire::Target` serialized once for all nodes that have it.
 #[derive(Debug, PartialEq, Eq)]

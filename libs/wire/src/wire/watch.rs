@@ -70,6 +70,11 @@ impl Target {
         self.services.as_ref().unwrap_or(&self.repos)
     }
 
+    /// Returns the revisions that a service has to run.
+    pub fn due(&self, service: &str) -> &BTreeMap<String, Head> {
+        self.pins.get(service).unwrap_or(self.unpinned())
+    }
+
     /// Replaces the heads of frozen repositories by the node's `current` ones. A repository that the node
     /// does not have yet gets the target's head.
     pub fn keep_frozen(&mut self, current: &BTreeMap<String, Head>) {

@@ -11,6 +11,7 @@ use super::{Effects, Judged, Scope, Stages};
 use crate::entry::{NodeName, RepoName};
 use crate::error::{Error, Result};
 use crate::verdict::evidence::{Contacts, NodeEvidence};
+use crate::verdict::{Obstacle, Outcome};
 
 impl Effects<'_> {
     /// Refuses a commit that a failure keeps from some node, unless another node that it changes runs it.
@@ -23,7 +24,8 @@ impl Effects<'_> {
         let mut refusal = None;
         for (repo, &revision) in revisions {
             let followers = self.followers(repo, contacts)?;
-            if !followers.iter().any(|follower| follower.evidence.has_failed_or_holds()) {
+            let has_stops = self.state.view().stops.values().any(|record| !record.stops.is_empty());
+            if !has_stops && !followers.iter().any(|follower| follower.evidence.has_failed_or_holds()) {
                 continue;
             }
             let stages = stages_of(repo, revision)?;
@@ -47,7 +49,8 @@ impl Effects<'_> {
 
 fn is_behind_failure(shown: &RolloutNode, judged: &Judged<'_>) -> bool {
     if shown.state == NodeHealth::Failed {
-        return shown.failure.is_some();
+        let is_pinned = |outcome: &Outcome| matches!(outcome, Outcome::Blocked(Obstacle::Pin, _));
+        return shown.failure.is_some() || judged.verdict.values().any(is_pinned);
     }
     // The node is silent, or has not finished with the commit.
     let node = &judged.follower.evidence;

@@ -109,7 +109,8 @@ impl Effects<'_> {
             return Ok(None);
         }
         let runs = failure.service.as_ref().map_or(agent.runs(), |service| agent.runs_of(service));
-        let tried = agent.tried().and_then(|tried| revisions::heads_of(node, tried));
+        let tried = failure.service.as_ref().map_or(agent.tried(), |service| agent.tried_for(service));
+        let tried = tried.and_then(|tried| revisions::heads_of(node, tried));
         let Some((from, to)) = revisions::heads_of(node, runs).zip(tried) else { return Ok(None) };
         Ok(self.suspects(node, failure.service.as_deref(), &from, &to)?.into_iter().next())
     }

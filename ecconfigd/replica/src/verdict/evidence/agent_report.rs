@@ -28,8 +28,9 @@ pub(super) struct Evidence {
     pub(super) partial: Option<Partial>,
     /// The revisions of the services that stay at later ones than the others.
     pub(super) staying: BTreeMap<String, BTreeMap<String, Head>>,
-    /// What the node runs, if that has pins.
-    pub(super) pinned: Option<Partial>,
+    /// The pins that the node has accepted. With any, `unpinned` has the revisions of the rest.
+    pub(super) pins: Pins,
+    pub(super) unpinned: Option<BTreeMap<String, Head>>,
     /// Those of the target that the report is about.
     pub(super) tried_pins: Pins,
     pub(super) probations: BTreeMap<String, Probation>,
@@ -46,7 +47,8 @@ impl Evidence {
         let report = &whole.progress;
         let line = |text: Option<String>| text.as_deref().map(first_line);
         let mut partial = whole.partial.clone().map(harmless_partial);
-        let pinned = partial.clone().filter(|partial| !partial.pins.is_empty());
+        let with_pins = partial.as_ref().filter(|partial| !partial.pins.is_empty());
+        let (pins, unpinned) = with_pins.map(|partial| (partial.pins.clone(), partial.revisions.clone())).unzip();
         let staying = partial.as_mut().map(take_staying).unwrap_or_default();
         let is_partial = |partial: &Partial| !partial.held.is_empty() && report.state != ReportState::Healthy;
         let mut evidence = Evidence {
@@ -56,7 +58,8 @@ impl Evidence {
             installs: whole.declarations.directories().into_iter().map(printable).collect(),
             partial: partial.filter(is_partial),
             staying,
-            pinned,
+            pins: pins.unwrap_or_default(),
+            unpinned,
             tried_pins: harmless_pins(whole.pins.clone()),
             probations: BTreeMap::new(),
             failed_before: BTreeSet::new(),

@@ -174,18 +174,18 @@ impl NodeEvidence {
     pub fn runs_of(&self, service: &str) -> &BTreeMap<String, Head> {
         let held = self.evidence.partial.as_ref().and_then(|partial| partial.held.get(service));
         let own = self.evidence.staying.get(service).or(held.map(|held| &held.runs));
-        own.or_else(|| self.evidence.pinned.as_ref()?.pins.get(service)).unwrap_or(self.runs_of_others())
+        own.or(self.evidence.pins.get(service)).unwrap_or(self.runs_of_others())
     }
 
     /// The services that have a pin in what the node runs, or in what it has tried.
     pub(crate) fn pinned(&self) -> impl Iterator<Item = &String> {
-        self.evidence.pinned.iter().flat_map(|pinned| pinned.pins.keys()).chain(self.evidence.tried_pins.keys())
+        self.evidence.pins.keys().chain(self.evidence.tried_pins.keys())
     }
 
     /// The revisions of the services that have not failed, do not wait, do not stay, and have no pin.
     pub(crate) fn runs_of_others(&self) -> &BTreeMap<String, Head> {
-        let partial = self.evidence.partial.as_ref().or(self.evidence.pinned.as_ref());
-        partial.map_or(self.runs(), |partial| &partial.revisions)
+        let others = self.evidence.partial.as_ref().map(|partial| &partial.revisions);
+        others.or(self.evidence.unpinned.as_ref()).unwrap_or(self.runs())
     }
 
     /// The services that have failed or wait, if the node has failed and all others have the revisions that it has tried.
@@ -195,7 +195,7 @@ impl NodeEvidence {
             .evidence
             .partial
             .as_ref()
-            .filter(|partial| partial.revisions == report.repos && partial.pins == self.evidence.tried_pins)?;
+            .filter(|partial| partial.revisions == report.repos && !self.has_tried_other_pins())?;
         // A failure of the whole node, such as a full disk, may follow that of a service.
         let failed = self.evidence.failure.as_ref()?.service.as_ref()?;
         partial.held.contains_key(failed).then_some(&partial.held)
@@ -242,9 +242,14 @@ impl NodeEvidence {
         self.report.as_ref().map(|report| &report.repos)
     }
 
-    /// The pin of a service in the target that the newest report is about.
-    pub(crate) fn tried_pin(&self, service: &str) -> Option<&BTreeMap<String, Head>> {
-        self.evidence.tried_pins.get(service)
+    /// The same for one service, which may have a pin.
+    pub(crate) fn tried_for(&self, service: &str) -> Option<&BTreeMap<String, Head>> {
+        self.evidence.tried_pins.get(service).or(self.tried())
+    }
+
+    /// Whether the newest report is about an update that moves a pin, and that the node has accepted in no part.
+    pub(crate) fn has_tried_other_pins(&self) -> bool {
+        self.evidence.pins != self.evidence.tried_pins
     }
 
     /// Whether the newest report is about a target that wants the same as this one.
