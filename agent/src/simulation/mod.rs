@@ -192,6 +192,11 @@ fn pin_moves_only_its_service() {
 }
 
 #[test]
+fn pinned_commit_is_not_confirmed() {
+    assert_eq!(World::confirm_what_is_pinned(), Ok(()));
+}
+
+#[test]
 fn pin_without_a_plan_is_refused() {
     assert_eq!(World::miss_a_pin(), Ok(()));
 }

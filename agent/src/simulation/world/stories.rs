@@ -204,6 +204,20 @@ impl World {
         Ok(())
     }
 
+    /// A commit that a pin keeps from all nodes cannot be confirmed.
+    pub(in crate::simulation) fn confirm_what_is_pinned() -> Checked {
+        let mut world = World::new(PLAIN, 1, None);
+        world.deliver(0)?;
+        let stable = world.leader.view().target_heads(&repo(0));
+        world.put(USERS[0], "b/x", "untried", true);
+        world.pin("b", Some(stable));
+        world.deliver(0)?;
+        let answer = world.leader.confirm(USERS[0]).map_err(|error| error.to_string());
+        require(answer.as_ref().is_err_and(|why| why.contains("no node runs")), Promise::Confirmed, || {
+            format!("{answer:?}")
+        })
+    }
+
     /// A managed node cannot plan the revisions of a pin. That service keeps its files, and is reported.
     pub(in crate::simulation) fn miss_a_pin() -> Checked {
         let mut world = World::new(MANAGED, 1, None);

@@ -72,3 +72,20 @@ async fn pin_gives_no_grant_back() {
     assert!(permit(&core, "web", "a").unwrap_err().contains("the secret pw was removed"));
     core.shutdown().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn value_of_a_pin_stays_lost_although_the_secret_is_set_again() {
+    let dir = tempfile::tempdir().unwrap();
+    let core = with_pin(dir.path()).await;
+    let propose = |op| core.replicated().propose_simple(&Actor::Server, op, "subcluster", "default");
+    propose(Op::BeginEpoch { after: 0, renumbers: false }).await.unwrap();
+    let id = SecretId { repo: name("default"), name: "pw".into(), version: version("b") };
+    let record = SecretRecord { id, index: 0, time_ms: now_ms() + 1, author: "admin".into(), expires_ms: None };
+    propose(Op::Secret(SecretChange::Store { record, sealed: Vec::new() })).await.unwrap();
+
+    let held = vec![ec_wire::HeldSecret { name: "pw".into(), version: version("a") }];
+    assert_eq!(core.secrets().lost(node(), held.clone()).await.unwrap(), held);
+    propose(Op::SetStops { subcluster: name("default"), expected: 1, stops: Vec::new() }).await.unwrap();
+    assert_eq!(core.secrets().lost(node(), held).await.unwrap(), []);
+    core.shutdown().await;
+}

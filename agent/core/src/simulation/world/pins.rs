@@ -1,9 +1,9 @@
 //! The servers pin services to revisions that the node has had, while commits go on.
 
 use ec_wire::changes::WORKING_COPY;
-use ec_wire::{ReportState, Timers};
+use ec_wire::{ReportState, Timers, Unconfirmed};
 
-use super::{STEPS, World};
+use super::{CONFIRMATION, GRACE, REPO, STEPS, World};
 use crate::simulation::history::{Flaw, SERVICES, heads, number};
 use crate::simulation::promises::require;
 use crate::simulation::{Checked, EVENTS, Promise};
@@ -144,4 +144,22 @@ fn end_of_a_pin_needs_clearance() {
     world.pins.insert("b", 1);
     world.deliver_until(usize::MAX);
     assert_eq!(world.state(), ReportState::Healthy);
+}
+
+#[test]
+fn node_that_goes_back_reports_its_pins() {
+    let mut world = World::in_use();
+    world.write(&[("b", None)]);
+    world.pins.insert("b", 1);
+    world.deliver(Timers::default(), 0).unwrap();
+    world.write(&[("c", None)]);
+    let remaining_ms = Some(CONFIRMATION.as_secs() * 1000);
+    let unconfirmed = vec![Unconfirmed { repo: REPO.into(), revision: 3, remaining_ms }];
+    world.deliver(Timers { unconfirmed, ..Timers::default() }, 0).unwrap();
+    assert_eq!(world.loaded(), [1, 3]);
+
+    world.pass(CONFIRMATION + GRACE);
+    world.attempt(true, 0);
+    assert_eq!((world.loaded(), world.state()), ([1, 1], ReportState::Failed));
+    assert_eq!(world.report.as_ref().unwrap().pins, world.sent_pins());
 }
