@@ -1,4 +1,4 @@
-//! What the agent says about its node. The record stores it in the old form, so that an agent of 0.6.0 can read it.
+//! What the agent says about its node. The record stores it in the old form, which an agent of 0.6.0 reads unless it has pins.
 
 use std::collections::BTreeMap;
 
@@ -144,7 +144,9 @@ mod tests {
             config_error: Some("line 3".into()),
         };
         let stored = serde_json::to_string(&report).unwrap();
-        assert_eq!(serde_json::from_str::<NodeReport>(&stored).unwrap().went_back(), [("default".to_owned(), 3)]);
         assert_eq!(serde_json::from_str::<AgentReport>(&stored).unwrap(), report);
+
+        let unpinned = serde_json::to_string(&AgentReport { pins: Pins::new(), ..report }).unwrap();
+        assert_eq!(serde_json::from_str::<NodeReport>(&unpinned).unwrap().went_back(), [("default".to_owned(), 3)]);
     }
 }
