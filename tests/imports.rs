@@ -68,7 +68,8 @@ fn first_names(tree: &str) -> Vec<String> {
         level <= 1 && !"{}".contains(*c)
     });
     let outer: String = outer.collect();
-    outer.split(',').map(|path| path.trim().split([':', ' ']).next().unwrap().to_owned()).collect()
+    let paths = outer.split(',').map(str::trim).filter(|path| !path.is_empty());
+    paths.map(|path| path.split([':', ' ']).next().unwrap().to_owned()).collect()
 }
 
 /// The module that each name in the root stands for: itself, or the one that it is re-exported from.
@@ -140,7 +141,7 @@ fn ring_through_reexport_and_super_is_found() {
         ("b.rs", "fn f() -> crate::Thing {}"),
         ("c/inner.rs", "use super::d;\nuse super::super::a;"),
         ("d.rs", "use crate::a;"),
-        ("e.rs", "// See crate::a.\n#[cfg(test)]\nmod tests {\n    use crate::a;\n}"),
+        ("e.rs", "// See crate::a.\nuse crate::{f,};\n#[cfg(test)]\nmod tests {\n    use crate::a;\n}"),
     ] {
         std::fs::write(src.path().join(file), code).unwrap();
     }
