@@ -168,6 +168,7 @@ damaged_release_is_found_and_repaired() {
   stop www
   echo changed | tee opt/app/program > "opt/.app.releases/$(checksum 1)/program"
   eccfg node retry a || :
+  eventually "grep -q 'cannot download' a/log"
   put default/app/conf two --wait
   revert "$upgrade" 2>&1 | has 'has missing or changed files'
 }
