@@ -76,6 +76,12 @@ fn promises_hold() {
     keep_promises(0..SEEDS);
 }
 
+/// One of two replaced packages comes back, and later the other one.
+#[test]
+fn restored_package_stays() {
+    assert_eq!(play(22_500, None), Ok(()));
+}
+
 #[test]
 #[ignore = "release tier"]
 fn promises_hold_for_many_seeds() {

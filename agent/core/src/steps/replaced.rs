@@ -222,7 +222,12 @@ async fn restore_packages(cx: &mut Context<'_>, plan: &Services, service: &str, 
     if result.is_ok() {
         forget_packages(&mut cx.ledger.footprint, service, &order.packages);
     }
-    packages::end_installation(cx, plan, result).await
+    packages::end_installation(cx, plan, result).await?;
+    // They have come back, and not instead of the packages that stay away.
+    for package in order.packages {
+        cx.ledger.footprint.claims.remove(&Claim::new(service, Thing::ReplacingPackage(package), Before::Absent));
+    }
+    Ok(())
 }
 
 async fn restore_units_of(cx: &mut Context<'_>, service: &str, packages: &[String]) -> Result<(), Unmet> {
