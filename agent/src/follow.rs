@@ -13,7 +13,6 @@ use std::time::Duration;
 use agent_core::Followed;
 use ec_daemon::client::{ApiClient, Call, Incoming, escape};
 use ec_daemon::proxy;
-use ec_wire::changes::Assignment;
 use ec_wire::error::Chain;
 use ec_wire::{AgentTarget, ClientError};
 use tokio::sync::{Notify, mpsc, watch};
@@ -64,7 +63,7 @@ pub(crate) fn follow(
 ) -> (Targets, Outage, impl Future<Output = ()> + use<>) {
     let (sender, targets) = watch::channel(None);
     let (connection, outage) = Connection::new();
-    let path = format!("/api/v1/nodes/{}/target?program=agent", escape(node));
+    let path = format!("/api/v1/nodes/{}/target?program=agent&pins=true", escape(node));
     let sender = Publisher { targets: sender, seen };
     let showing_life = show_life(client.clone(), path.clone());
     let path = format!("{path}&poll={}", ALIVE_INTERVAL.as_secs());
@@ -130,7 +129,7 @@ async fn run(
                     // The receiver only begins them. Without one the agent stops.
                     let _ = requests.commands.send(event.data).await;
                 }
-                Ok(Incoming::Event(event)) => match serde_json::from_str::<Assignment>(&event.data) {
+                Ok(Incoming::Event(event)) => match serde_json::from_str::<AgentTarget>(&event.data) {
                     Ok(target) => gatekeeper.offer(target),
                     Err(error) => tracing::warn!(%error, "the server sent a target that cannot be parsed"),
                 },
@@ -150,7 +149,7 @@ async fn run(
                 let names = servers.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
                 connection.missing(format!("no answer yet from {names}"), None);
             }
-            _ = poll.tick(), if !connection.is_established => match client.get_json::<Assignment>(&path).await {
+            _ = poll.tick(), if !connection.is_established => match client.get_json::<AgentTarget>(&path).await {
                 Ok(target) => {
                     gatekeeper.reconnected();
                     gatekeeper.offer(target);
@@ -233,18 +232,20 @@ struct Publisher {
 impl Publisher {
     /// Publishes a target unless its serial is lower than the known one's. Answers may arrive out of order, and the same
     /// target comes again with other timers.
-    async fn publish(&mut self, Assignment { timed, staying }: Assignment) {
-        let AgentTarget { target, timers } = timed;
+    async fn publish(&mut self, AgentTarget { target, timers }: AgentTarget) {
         let received = Instant::now().into_std();
         if !self.seen.accept(&target).await {
             return;
         }
+        // The same time for a confirmation means more once it is sent again.
+        let is_renewed = !timers.unconfirmed.is_empty();
         self.targets.send_if_modified(|known| {
             let is_newer = known.as_ref().is_none_or(|known| {
-                known.target.serial < target.serial || (known.target.serial == target.serial && known.timers != timers)
+                known.target.serial < target.serial
+                    || (known.target.serial == target.serial && (is_renewed || known.timers != timers))
             });
             if is_newer {
-                *known = Some(Followed { target, timers, staying, received });
+                *known = Some(Followed { target, timers, received });
             }
             is_newer
         });
@@ -263,7 +264,7 @@ mod tests {
         for serial in [3, 2, 4, 4] {
             let target = ec_wire::Target { serial, ..Default::default() };
             let timed = AgentTarget { target, timers: Default::default() };
-            sender.publish(Assignment { timed, staying: Default::default() }).await;
+            sender.publish(timed).await;
         }
         assert_eq!(receiver.borrow().as_ref().map(|newest| newest.target.serial), Some(4));
     }

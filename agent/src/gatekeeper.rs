@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use ec_daemon::client::ApiClient;
 use ec_daemon::continuity::{TargetGuard, Withheld};
+use ec_wire::AgentTarget;
 use ec_wire::GLOBAL;
-use ec_wire::changes::Assignment;
 use ec_wire::error::Chain;
 use tokio::time::Instant;
 
@@ -22,7 +22,7 @@ const VERSION_INTERVAL: Duration = Duration::from_secs(10);
 const VERSION_RETRY: Duration = Duration::from_secs(1);
 
 pub(crate) enum Decision {
-    Follow(Box<Assignment>),
+    Follow(Box<AgentTarget>),
     Wait,
     /// The servers were upgraded. They have to send the current target, because it may have been dropped.
     RequestTarget,
@@ -35,7 +35,7 @@ pub(crate) struct Gatekeeper {
     /// That of the certificate at the agent's start.
     subcluster: String,
     /// The newest target that was not admitted yet.
-    offered: Option<Assignment>,
+    offered: Option<AgentTarget>,
     /// There has been a connection, and its server has not confirmed this agent's cluster version.
     is_version_due: bool,
     /// When the servers are asked again.
@@ -58,8 +58,8 @@ impl Gatekeeper {
     }
 
     /// Takes the target that a server has sent. It replaces one that is held back.
-    pub(crate) fn offer(&mut self, target: Assignment) {
-        let is_own = target.timed.target.repos.keys().all(|repo| repo == GLOBAL || *repo == self.subcluster);
+    pub(crate) fn offer(&mut self, target: AgentTarget) {
+        let is_own = target.target.repos.keys().all(|repo| repo == GLOBAL || *repo == self.subcluster);
         if !is_own {
             tracing::debug!("the target is of another subcluster, and waits for a new certificate");
         }
@@ -113,7 +113,7 @@ impl Gatekeeper {
                 if !were_older {
                     tracing::warn!("{older}");
                 }
-                self.offered.take_if(|offered| !self.reporter.is_healthy_at(&offered.timed.target));
+                self.offered.take_if(|offered| !self.reporter.is_healthy_at(&offered.target));
             }
             None if were_older => {
                 tracing::info!("the servers are upgraded; this node follows them again");
@@ -128,7 +128,7 @@ impl Gatekeeper {
 
     /// Holds the offered target back unless it continues the node's history.
     async fn check_history(&mut self) -> ControlFlow<Decision> {
-        let Some(Assignment { timed: offered, .. }) = &self.offered else { return ControlFlow::Continue(()) };
+        let Some(offered) = &self.offered else { return ControlFlow::Continue(()) };
         let Err(withheld) = self.guard.admit_unconfirmed(&offered.target, &offered.timers.unconfirmed).await else {
             if self.reporter.set_held(false) {
                 tracing::info!("this node follows the servers again");

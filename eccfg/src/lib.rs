@@ -35,7 +35,6 @@ pub mod options;
 mod outdated;
 pub mod output;
 mod overview;
-mod own_reverts;
 mod plain_tree;
 pub mod prompt;
 mod proxy;

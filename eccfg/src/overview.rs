@@ -7,7 +7,7 @@ const GROUPS: &[(&str, &str)] = &[
     ("Change the configuration", "status diff commit pull put delete forget resolve adopt secret"),
     ("Check a change before you commit it", "validate render effective try"),
     ("Deploy from a git host", "deploy source"),
-    ("Follow a change, or undo it", "wait rollout confirm revert rollback redo log show watch"),
+    ("Follow a change, or undo it", "wait rollout confirm revert rollback log show watch"),
     (
         "Operate the cluster",
         "doctor silence test-alert node service run backup cluster subcluster broadcast unicast console",

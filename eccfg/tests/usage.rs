@@ -25,7 +25,6 @@ const COMMANDS: &[&[&str]] = &[
     &["diff"],
     &["revert"],
     &["rollback"],
-    &["redo"],
     &["forget"],
     &["adopt"],
     &["resolve"],

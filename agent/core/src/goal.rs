@@ -3,14 +3,10 @@
 //! A *pinned* service gets other revisions than the rest, because the servers say so. It is updated to them like any service,
 //! forward or back. A *held* service is the opposite: the node could not give it its revisions, and it does not move.
 
-use std::collections::BTreeSet;
-
 use ec_wire::Target;
-use ec_wire::changes::{WORKING_COPY, is_later};
-use ec_wire::report::HeldService;
+use ec_wire::changes::WORKING_COPY;
 use serde::{Deserialize, Serialize};
 
-use crate::revisions::with_entries_of;
 use crate::{Heads, NodeRevisions, Pins};
 
 /// Two goals want the same if they have the same `repos` and `pins`. The serial only numbers them.
@@ -53,19 +49,6 @@ impl Goal {
     /// Returns the revisions of a node that has reached it.
     pub fn revisions(&self) -> NodeRevisions {
         NodeRevisions { revisions: self.repos.clone(), pins: self.pins.clone(), ..NodeRevisions::default() }
-    }
-
-    /// Returns what a node has to run that runs `running` now. No service gets a revision that way which neither it nor the
-    /// goal has.
-    pub(crate) fn with_staying(&self, running: &NodeRevisions, staying: &BTreeSet<String>) -> NodeRevisions {
-        let mut desired = self.revisions();
-        for name in staying.iter().filter(|name| !self.pins.contains_key(*name)) {
-            let runs = with_entries_of(running.of(name), &self.repos);
-            if is_later(&runs, &self.repos) {
-                desired.held.insert(name.clone(), HeldService { runs, ..HeldService::default() });
-            }
-        }
-        desired
     }
 
     pub(crate) fn of(&self, service: &str) -> &Heads {

@@ -8,7 +8,7 @@ use ec_wire::{NodeFailure, ReportState, StepReport, Target};
 use serde::{Deserialize, Serialize};
 
 use crate::revisions::target_at;
-use crate::{AgentReport, Failure, Followed, Footprint, Goal, Heads, NodeRevisions, Progress, Record, WayBack};
+use crate::{AgentReport, Failure, Footprint, Goal, Heads, NodeRevisions, Progress, Record, WayBack};
 
 #[derive(Clone, Debug, Default)]
 pub struct Ledger {
@@ -52,14 +52,6 @@ pub(crate) struct Reporting {
 impl Ledger {
     pub fn accepted(&self) -> NodeRevisions {
         self.record.accepted()
-    }
-
-    /// Returns what the node has to run with a target. `newest` is absent on a node that follows no server now.
-    pub(crate) fn desired(&self, goal: &Goal, newest: Option<&Followed>) -> NodeRevisions {
-        match newest {
-            Some(newest) => goal.with_staying(&self.way_back.running(self.accepted()), &newest.staying),
-            None => goal.revisions(),
-        }
     }
 
     /// Whether no update and no return has begun and not ended.

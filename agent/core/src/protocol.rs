@@ -70,8 +70,6 @@ pub struct Situation {
 pub struct Followed {
     pub target: Target,
     pub timers: Timers,
-    /// The services that keep their revisions, if these are later than the target's.
-    pub staying: BTreeSet<String>,
     pub received: Instant,
 }
 

@@ -87,7 +87,7 @@ impl Pursuit {
     pub(crate) fn next(&self, ledger: &Ledger, newest: Option<&Followed>, seen: &Observed) -> Next {
         let is_paused = self.paused_until.is_some_and(|until| seen.now.instant < until);
         let Some(reverted) = &self.reverted else { return if is_paused { Next::Wait } else { Next::Fetch } };
-        let desired = ledger.desired(&self.goal, newest);
+        let desired = self.goal.revisions();
         let Some(first) = self.refusals.first() else { return Next::Try(desired, Vec::new()) };
         if let Some(service) = self.needs_edits_dropped() {
             return Next::DropEdits(service);
@@ -101,16 +101,8 @@ impl Pursuit {
         }
         let split = if can_split { self.split(&running, is_tree_ahead) } else { None };
         let mut overtaken = newest.map(|newest| self.overtaken(ledger, reverted, &newest.timers)).unwrap_or_default();
-        overtaken
-            .retain(|entry| desired.is_whole() || entry.services.iter().any(|name| !desired.held.contains_key(name)));
         let has_gain = split.as_ref().is_some_and(|split| split.has_gain);
-        if let Some(Split { mut revisions, held_commits, .. }) = split.filter(|_| self.allows_partial()) {
-            for (name, staying) in desired.held {
-                // A service that stays can fail too, with the new entries of a pool.
-                if staying.runs == *running.of(&name) || !revisions.held.contains_key(&name) {
-                    revisions.held.insert(name, staying);
-                }
-            }
+        if let Some(Split { revisions, held_commits, .. }) = split.filter(|_| self.allows_partial()) {
             overtaken.retain(|entry| keeps_revert_out(&revisions, entry, reverted));
             return match overtaken.pop() {
                 Some(entry) => go_back(entry, first),
@@ -317,7 +309,7 @@ mod tests {
         let now = Now { instant: Instant::now(), wall: SystemTime::UNIX_EPOCH };
         let timers = Timers { in_rings: true, ..Timers::default() };
         let target = target_at(1, &heads(5));
-        let newest = Followed { target, timers, staying: BTreeSet::new(), received: now.instant };
+        let newest = Followed { target, timers, received: now.instant };
         let reverted = Reverted { paths: [TreePath::new("default/web")].into(), ..Reverted::default() };
         for (tree, is_taken_back) in [(2, false), (3, true)] {
             let offered =

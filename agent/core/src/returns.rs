@@ -149,19 +149,6 @@ impl Return {
     }
 }
 
-/// Returns what is left of an accepted update if only the services keep it that stay in `desired`.
-pub(crate) fn sparing(entry: &Entry, accepted: &NodeRevisions, desired: &NodeRevisions) -> Split {
-    let mut returning = entry.clone();
-    returning.services.retain(|name| !desired.held.contains_key(name));
-    let mut revisions = without_update(accepted, &returning);
-    if entry.needs_tree && !desired.held.contains_key(WORKING_COPY) {
-        let behind = returning.services.first().cloned();
-        let tree = HeldService { runs: entry.before().tree().clone(), behind, ..HeldService::default() };
-        revisions.held.insert(WORKING_COPY.to_owned(), tree);
-    }
-    Split { revisions, has_gain: false, held_commits: Vec::new() }
-}
-
 /// False for a first installation.
 fn has_same_repos(heads: &Heads, other: &Heads) -> bool {
     !heads.is_empty() && heads.keys().all(|repo| other.contains_key(repo))

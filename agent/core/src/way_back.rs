@@ -120,11 +120,11 @@ impl WayBack {
         })
     }
 
-    /// Returns the services that the ring of this target judges for a change which they have already. They have stayed after
-    /// a stopped rollout, or the entries of a pool have moved the target during the ring.
+    /// Returns the services that the ring of this target judges for a change which they have already. The entries of a
+    /// pool have moved the target during the ring.
     fn judged_already(&self, newest: &Followed) -> Vec<String> {
         let target = newest.target.unpinned();
-        let mut services = newest.staying.clone();
+        let mut services = BTreeSet::new();
         for entry in self.entries.iter().filter(|entry| entry.in_rings && entry.to != *target) {
             if with_entries_of(&entry.to, target) == *target {
                 services.extend(entry.worked.iter().cloned());
@@ -276,7 +276,7 @@ mod tests {
     fn unconfirmed(remaining_ms: Option<u64>, received: Instant) -> Followed {
         let unconfirmed = vec![Unconfirmed { repo: "default".into(), revision: 5, remaining_ms }];
         let target = Target { serial: 1, repos: heads(5), ..Target::default() };
-        Followed { target, timers: Timers { unconfirmed, ..Timers::default() }, staying: BTreeSet::new(), received }
+        Followed { target, timers: Timers { unconfirmed, ..Timers::default() }, received }
     }
 
     fn forked() -> BTreeSet<String> {

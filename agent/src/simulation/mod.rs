@@ -3,7 +3,7 @@
 //!
 //! The agents have their working copies, installers and commands; only the network and the clock are simulated
 //! ([`node`]). Half of the nodes are managed. Several users commit, change declarations, groups and a secret, revert,
-//! confirm, abort, edit and adopt, while commands fail, agents crash, connections are lost, servers lag, and the cluster is
+//! confirm, abort, retry, edit and adopt, while commands fail, agents crash, connections are lost, servers lag, and the cluster is
 //! restored ([`world`]). The promises are checked after every event ([`model`], [`services`], [`rings`], [`restores`]). To see that
 //! this notices, each is also broken on purpose, where the agent or the leader gets its input.
 //!
@@ -48,7 +48,7 @@ enum Promise {
     History,
     /// A plan that has failed after its reload is not loaded again by an unrelated commit.
     Once,
-    /// A stopped rollout reverts no commit that leaves the failed service alone.
+    /// A failure pins no commit that leaves the failed service alone.
     Blame,
     /// A service whose probes fail during a hold stops the rollout.
     Canary,
@@ -80,7 +80,7 @@ enum Promise {
     Entries,
     /// A commit that waits behind a failure on every node is not confirmed.
     Confirmed,
-    /// One orderly reboot within the ring's timeout, an edit by hand and a correction revert nothing.
+    /// One orderly reboot within the ring's timeout, an edit by hand and a correction pin nothing.
     Good,
     /// A change that takes a canary down does not pass the first ring.
     Deadly,
@@ -227,8 +227,8 @@ fn canary_never_returns_to_reverted_files() {
 }
 
 #[test]
-fn first_ring_without_nodes_pauses_until_resumed() {
-    assert_eq!(World::lose_the_first_ring(), Ok(()));
+fn change_that_no_node_can_test_goes_on() {
+    assert_eq!(World::lose_all_nodes(), Ok(()));
 }
 
 fn keep_good_commits(seeds: std::ops::Range<u64>) {
@@ -241,7 +241,7 @@ fn keep_good_commits(seeds: std::ops::Range<u64>) {
 }
 
 #[test]
-fn reboots_and_edits_revert_no_good_commit() {
+fn reboots_and_edits_pin_no_good_commit() {
     keep_good_commits(0..3);
 }
 
@@ -252,7 +252,7 @@ fn good_commits_stay_for_many_seeds() {
 }
 
 #[test]
-fn change_that_takes_the_canary_down_is_reverted() {
+fn change_that_takes_the_canary_down_is_pinned() {
     use world::Downfall::{CrashesAndReturns, NeverReturns, RebootsTwice, Vanishes};
     for downfall in [Vanishes, CrashesAndReturns, NeverReturns, RebootsTwice] {
         assert_eq!(World::with_rings(0).take_the_canary_down(downfall), Ok(()), "{downfall:?}");
@@ -265,6 +265,6 @@ fn queued_correction_joins_only_once() {
 }
 
 #[test]
-fn list_that_silences_the_canary_is_reverted() {
+fn list_that_silences_the_canary_is_pinned() {
     assert_eq!(World::with_rings(0).block_the_servers(), Ok(()));
 }

@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use agent_core::Heads;
 use config_documents::Files as _;
 use ec_wire::ReportState;
-use ecconfigd_replica::entry::{RepoName, Rollout};
+use ecconfigd_replica::entry::{RepoName, Rollout, Stop};
 use ecconfigd_replica::in_process::Leader;
 use ecconfigd_replica::tree_files::TreeFiles;
 use repos::Oid;
@@ -62,10 +62,58 @@ pub(super) fn at(heads: &Heads) -> At {
     REPOS.map(|repo| heads.get(repo).map_or(0, |head| head.revision))
 }
 
-/// Those before a rollout, and its own.
-pub(super) fn revisions(rollout: &Rollout) -> [At; 2] {
-    [&rollout.from, &rollout.target.repos]
-        .map(|heads| REPOS.map(|repo| heads.get(&repo.parse().unwrap()).map_or(0, |head| head.revision)))
+/// A running rollout, with the revisions that it leads from and to.
+#[derive(Debug, Clone)]
+pub(super) struct Running {
+    pub(super) rollout: Rollout,
+    pub(super) from: At,
+    pub(super) to: At,
+    /// The stops that it has not taken along.
+    pub(super) stops: Vec<Stop>,
+}
+
+impl Running {
+    pub(super) fn of(leader: &Leader) -> Option<Self> {
+        let view = leader.view();
+        let name: RepoName = REPOS[0].parse().unwrap();
+        let rollout = view.rollout(&name)?.clone();
+        let from = numbers(&view.targets[&name].record.repos);
+        Some(Self { from, to: numbers(&rollout.to), rollout, stops: view.rollouts[&name].stops.clone() })
+    }
+
+    pub(super) fn ring_of(&self, node: &Node) -> usize {
+        self.rollout.ring_of(&node.name.parse().unwrap())
+    }
+
+    pub(super) fn brings(&self, repo: usize, revision: u64) -> bool {
+        self.rollout.revisions().contains(&(REPOS[repo].parse().unwrap(), revision))
+    }
+
+    pub(super) fn is_excused(&self, node: &Node, service: &str) -> bool {
+        self.rollout.excused.contains(service, &node.name.parse().unwrap())
+    }
+
+    /// The revisions that a service had to run before.
+    pub(super) fn before(&self, node: &Node, service: &str) -> At {
+        let mut before = self.from;
+        let name = node.name.parse().unwrap();
+        for (_, pin) in
+            self.rollout.taken_stops().flat_map(|stop| stop.pins.on(&name)).filter(|(own, _)| *own == service)
+        {
+            for (repo, revision) in numbers(&pin).into_iter().enumerate().filter(|(_, revision)| *revision > 0) {
+                before[repo] = before[repo].min(revision);
+            }
+        }
+        before
+    }
+
+    pub(super) fn is_pinned(&self, service: &str) -> bool {
+        self.stops.iter().any(|stop| stop.pins.iter().any(|(pinned, ..)| pinned == service))
+    }
+}
+
+fn numbers(heads: &ecconfigd_replica::entry::Heads) -> At {
+    REPOS.map(|repo| heads.get(&repo.parse().unwrap()).map_or(0, |head| head.revision))
 }
 
 /// The files of a revision.
@@ -250,16 +298,18 @@ impl Model {
     }
 
     /// Checks a rollout during which all nodes were connected.
-    pub(super) fn check_rings(&self, leader: &Leader, rollout: &Rollout, nodes: &[Node]) -> Result<(), Violation> {
-        let [from, to] = revisions(rollout);
-        let ring = |node: &Node| rollout.ring_of(&node.name.parse().unwrap());
-        for service in SERVICES.into_iter().filter(|_| rollout.active() > 1) {
+    pub(super) fn check_rings(&self, leader: &Leader, running: &Running, nodes: &[Node]) -> Result<(), Violation> {
+        let to = running.to;
+        for service in SERVICES.into_iter().filter(|service| !running.is_pinned(service)) {
             let of = |node: &Node, at| of_service(plan(leader, &node.name, at), service);
-            let affected: Vec<&Node> = nodes.iter().filter(|node| of(node, from) != of(node, to)).collect();
-            let is_affected =
-                |node: &&Node| ring(node) == 0 && self.accepted.contains(&(node.name.clone(), service, to));
-            let how = || format!("no node of the first ring has loaded {service} at {to:?}");
-            require(affected.is_empty() || affected.iter().any(is_affected), Promise::AffectedNode, how)?;
+            let affected: Vec<&Node> =
+                nodes.iter().filter(|node| of(node, running.before(node, service)) != of(node, to)).collect();
+            let is_at_stake =
+                affected.iter().any(|node| running.ring_of(node) > 0 && !running.is_excused(node, service));
+            let has_loaded =
+                |node: &&Node| running.ring_of(node) == 0 && self.accepted.contains(&(node.name.clone(), service, to));
+            let how = || format!("no node of the first ring has loaded {service} at {to:?}: {running:?}");
+            require(!is_at_stake || affected.iter().any(has_loaded), Promise::AffectedNode, how)?;
         }
         Ok(())
     }

@@ -336,7 +336,7 @@ impl Servers for Connection<'_> {
     }
 
     async fn current_target(&self, node: &str) -> Result<Option<Target>, UpdateError> {
-        let current = self.leader.and_then(|leader| leader.target(&node.parse().unwrap())).map(|one| one.timed.target);
+        let current = self.leader.and_then(|leader| leader.target(&node.parse().unwrap())).map(|one| one.target);
         Ok(self.stale.clone().or(current))
     }
 

@@ -83,7 +83,7 @@ impl Vault {
         if self.stored.contains_key(version) {
             return false;
         }
-        let target = leader.target(&node.parse().unwrap()).unwrap().timed.target;
+        let target = leader.target(&node.parse().unwrap()).unwrap().target;
         let files = tree(leader, 0, at(&target.repos)[0]);
         self.stored[version_in(&files)] < leader.view().epoch()
     }

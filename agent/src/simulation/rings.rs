@@ -2,25 +2,25 @@
 
 use std::collections::BTreeSet;
 
-use ecconfigd_replica::entry::{RepoName, Rollout};
+use ecconfigd_replica::entry::{RepoName, Stop};
 use ecconfigd_replica::in_process::Leader;
 
-use super::model::{At, Commit, Model, REPOS, at, plan, require, revisions, tree};
+use super::model::{At, Commit, Model, REPOS, Running, at, plan, require, tree};
 use super::node::{Files, Node, SERVICES};
 use super::services::inputs;
 use super::world::TYPO;
 use super::{Promise, Violation};
 
 /// The revisions that each of [`SERVICES`] runs.
-pub(super) type Running = [At; 3];
+type Accepted = [At; 3];
 
-pub(super) fn running(node: &Node) -> Running {
+pub(super) fn running(node: &Node) -> Accepted {
     let accepted = node.record().accepted();
     SERVICES.map(|service| at(accepted.of(service)))
 }
 
 /// Checks a node that has taken a target without a failure. `before` is what it ran.
-pub(super) fn check_stay(leader: &Leader, node: &Node, before: Running) -> Result<(), Violation> {
+pub(super) fn check_stay(leader: &Leader, node: &Node, before: Accepted) -> Result<(), Violation> {
     let name = &node.name;
     for ((service, old), new) in SERVICES.into_iter().zip(before).zip(running(node)) {
         let has_gone_back = new[0] <= old[0] && new[1] <= old[1];
@@ -73,13 +73,12 @@ fn changed_by(
     changed
 }
 
-/// Whether the cluster owes the revert of a revision, or a later commit has changed one of its files.
+/// Whether a later commit has changed one of the files of a revision.
 fn is_taken_back(leader: &Leader, repo: usize, revision: u64) -> bool {
     let name: RepoName = REPOS[repo].parse().unwrap();
     let paths = |revision| leader.revision(&name, revision).unwrap().unwrap().paths;
     let own = paths(revision);
-    leader.view().reverts.reverts.iter().any(|owed| owed.includes(&name, revision))
-        || (revision + 1..=head(leader, repo)).flat_map(paths).any(|path| own.contains(&path))
+    (revision + 1..=head(leader, repo)).flat_map(paths).any(|path| own.contains(&path))
 }
 
 fn head(leader: &Leader, repo: usize) -> u64 {
@@ -88,29 +87,34 @@ fn head(leader: &Leader, repo: usize) -> u64 {
 
 /// What the nodes had when an operator paused.
 pub(super) struct Paused {
-    /// The target of all nodes.
-    pub(super) usual: At,
-    /// That of each node that was there.
+    /// The target of each node that was there.
     pub(super) targets: Vec<At>,
 }
 
 impl Paused {
-    /// Checks the target of the node with this index.
-    pub(super) fn check(&self, leader: &Leader, index: usize, target: At) -> Result<(), Violation> {
+    /// Checks the target of the node with this index. A pin may leave no node for the rings to come, and all nodes get the
+    /// revisions of the rollout then.
+    pub(super) fn check(&self, index: usize, target: At) -> Result<(), Violation> {
         let Some(had) = self.targets.get(index) else { return Ok(()) };
-        let changes_nothing =
-            (0..REPOS.len()).all(|repo| tree(leader, repo, target[repo]) == tree(leader, repo, self.usual[repo]));
-        let how = || format!("w{index} gets {target:?} during a pause at {had:?}");
-        require(target == *had || changes_nothing, Promise::Pause, how)
+        require(self.targets.contains(&target), Promise::Pause, || {
+            format!("w{index} gets {target:?} during a pause at {had:?}")
+        })
     }
 }
 
-/// Checks the reverts that the cluster has committed for a rollout.
-pub(super) fn check_evidence(rollout: &Rollout, messages: &[String], nodes: &[Node]) -> Result<(), Violation> {
-    for node in nodes {
-        let is_blamed = messages.iter().any(|message| message.contains(&format!("{} is silent", node.name)));
-        let how = || format!("{} never had {:?}, and is blamed: {messages:?}", node.name, rollout.target);
-        require(!is_blamed || node.has_had.contains(&revisions(rollout)[1]), Promise::Bystander, how)?;
+/// Checks the stops that have come of a rollout.
+pub(super) fn check_evidence(running: &Running, stops: &[Stop], nodes: &[Node]) -> Result<(), Violation> {
+    let new = stops.iter().filter(|stop| running.stops.iter().all(|known| known.failures != stop.failures));
+    for failure in new.flat_map(|stop| &stop.failures).filter(|failure| failure.summary == "it is silent") {
+        let node = nodes.iter().find(|node| node.name == failure.node.as_str()).unwrap();
+        // A node that has failed with a stop counts for its fix.
+        let has_failed_before = running
+            .stops
+            .iter()
+            .chain(running.rollout.taken_stops())
+            .any(|stop| stop.failures.iter().any(|earlier| earlier.node == failure.node));
+        let how = || format!("{} never had {:?}, and is blamed", node.name, running.to);
+        require(has_failed_before || node.has_had.contains(&running.to), Promise::Bystander, how)?;
     }
     Ok(())
 }
@@ -131,19 +135,24 @@ impl Model {
     pub(super) fn check_own_affected_nodes(
         &self,
         leader: &Leader,
-        rollout: &Rollout,
+        running: &Running,
         nodes: &[Node],
     ) -> Result<(), Violation> {
-        let [from, to] = revisions(rollout);
-        for commit in self.commits.iter().filter(|one| from[one.repo] < one.revision && one.revision <= to[one.repo]) {
+        let to = running.to;
+        for commit in self
+            .commits
+            .iter()
+            .filter(|one| running.from[one.repo] < one.revision && running.brings(one.repo, one.revision))
+        {
             let Some(text) = &commit.text else { continue };
             let mut then = to;
             then[commit.repo] = commit.revision;
             let has_it = |node: &Node, at| declared_files(leader, &node.name, at).values().any(|other| other == text);
             let reached: Vec<&Node> = nodes.iter().filter(|node| has_it(node, then) && has_it(node, to)).collect();
-            let is_tried = reached.iter().any(|node| rollout.ring_of(&node.name.parse().unwrap()) == 0);
+            let is_tried = reached.iter().any(|node| running.ring_of(node) == 0);
+            let counts = |node: &&Node| commit.names.iter().all(|name| !running.is_excused(node, &name[..1]));
             let how = || format!("no node of the first ring has loaded {commit:?}");
-            require(reached.len() < 2 || is_tried, Promise::OwnAffectedNode, how)?;
+            require(!reached.iter().any(counts) || is_tried, Promise::OwnAffectedNode, how)?;
         }
         Ok(())
     }

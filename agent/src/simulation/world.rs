@@ -10,12 +10,11 @@ use std::time::{Duration, Instant, SystemTime};
 
 use agent_core::{Agent, Followed, GRACE, MachinePath, Now, Settings, Situation};
 use ec_daemon::client::ApiClient;
-use ec_wire::changes::Assignment;
 use ec_wire::report::Report;
 use ec_wire::spec::NodeSpec;
 use ec_wire::sync::locked;
 use ec_wire::{ReportState, ServiceHealth, Target, Timers, epoch};
-use ecconfigd_replica::entry::{RepoName, Rollout};
+use ecconfigd_replica::entry::{Cause, RepoName, Stop};
 use ecconfigd_replica::in_process::Leader;
 use repos::{Content, RepoPath, TreeChange};
 use tokio::runtime::Runtime;
@@ -23,12 +22,12 @@ use tokio::runtime::Runtime;
 pub(super) use self::good_commits::Downfall;
 use self::server_faults::Backup;
 use super::model::{
-    Commit, GROUP, Model, REPOS, SECRET, accepted_plan, at, plan, remembers_lost, require, revisions, tree,
+    Commit, GROUP, Model, REPOS, Running, SECRET, accepted_plan, at, plan, remembers_lost, require, tree,
 };
 use super::node::{BAD, BLOCK, Connection, Node, SERVICES, client, services_toml};
 use super::restores::{Answers, Vault, check_restored};
 use super::rings::{Paused, check_confirmed, check_evidence, check_stay, running};
-use super::services::{check_alone, check_secrets, check_shown, inputs};
+use super::services::{check_alone, check_secrets, check_shown};
 use super::{Promise, Violation};
 use crate::config::declarations;
 use crate::effects::error::UpdaterError;
@@ -76,8 +75,6 @@ pub(super) struct World {
     start: Instant,
     /// False if a node was away or has joined, or the cluster was restored, since the last moment without a rollout.
     is_calm: bool,
-    /// A user has made a commit that needs a confirmation, or has aborted one.
-    has_asked_for_reverts: bool,
     pub(super) story: Vec<String>,
     dir: tempfile::TempDir,
 }
@@ -102,11 +99,6 @@ fn reference(version: &str) -> String {
     format!("version = \"{version}\"\nservices = [\"b\"]\ngroups = [\"all\"]\n")
 }
 
-/// Every fifth seed keeps all services of a node together, as existing repositories do.
-fn is_partial(seed: u64) -> bool {
-    seed % 5 != 4
-}
-
 /// Three of seven seeds have restores and lagging servers.
 pub(super) fn has_server_faults(seed: u64) -> bool {
     seed % 7 >= 4
@@ -123,8 +115,9 @@ impl World {
         // In memory a thousand updates need not wait for a disk.
         let dir = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
         let mut leader = Leader::new(&dir.path().join("server"), &[repo(1), repo(0)]).unwrap();
-        let policy = format!("partial = {}\n{}", is_partial(seed), if seed % 2 == 1 { POLICY } else { "" });
-        let mut first = vec![change(".rollout.toml", Some(&policy)), change(SECRET, Some(&reference(&version(0))))];
+        // `partial` has no effect.
+        let policy = if seed % 2 == 1 { POLICY } else { "partial = false\n" };
+        let mut first = vec![change(".rollout.toml", Some(policy)), change(SECRET, Some(&reference(&version(0))))];
         first.extend(SERVICES.map(|service| change(&format!("default/{service}/base"), Some("base"))));
         first.push(change("default/b/pw.j2", Some("{{ secret('pw') }}")));
         first.push(change("default/block.j2", Some(BLOCK)));
@@ -152,7 +145,6 @@ impl World {
             _listener: listener,
             start: Instant::now(),
             is_calm: true,
-            has_asked_for_reverts: false,
             story: Vec::new(),
             dir,
         };
@@ -179,7 +171,8 @@ impl World {
             0..7 => self.commit(user),
             7..10 => self.revert(user)?,
             10..12 => self.confirm(user)?,
-            12 => self.abort(user)?,
+            12 if fault_point < 6 => self.abort(user)?,
+            12 => self.retry(),
             13..15 => self.edit(node),
             15..17 => self.adopt(user, node)?,
             17..19 => self.switch(node),
@@ -206,6 +199,8 @@ impl World {
         for _ in 0..40 {
             self.resume();
             self.mend();
+            self.retry();
+            self.leader.confirm_all().unwrap();
             for index in 0..self.nodes.len() {
                 let driver = &mut self.nodes[index].driver;
                 self.runtime.block_on(driver.discard_edits(None)).unwrap();
@@ -225,14 +220,13 @@ impl World {
                     plan(&self.leader, &node.name, newest).iter().all(|(path, text)| files.get(path) == Some(text));
                 is_healthy && at(&record.applied) == newest && is_installed && node.way_back().entries().is_empty()
             };
-            // The announcement of a refused commit has no revisions, and lasts for an hour.
-            let owed = self.leader.view().reverts.clone();
-            let is_settled = owed.reverts.is_empty() && owed.confirmations.iter().all(|one| one.revisions.is_empty());
+            let is_settled = self.stops().is_empty()
+                && self.leader.view().rollouts.values().all(|record| record.unconfirmed.is_empty());
             if is_settled && self.nodes.iter().all(has_newest) {
                 return Ok(());
             }
         }
-        let mut states = format!("{:?}", self.leader.view().reverts);
+        let mut states = format!("{:?}", self.leader.view().rollouts);
         for node in &self.nodes {
             states.push_str(&format!("\n{:?} {:?} {:?}", node.record().accepted(), node.way_back(), node.files()));
         }
@@ -248,8 +242,12 @@ impl World {
         self.leader.view().head(&repo(index)).unwrap().revision
     }
 
-    fn rollout(&self) -> Option<Rollout> {
-        self.leader.view().rollouts.get(&repo(0))?.newest.clone().filter(Rollout::is_running)
+    fn rollout(&self) -> Option<Running> {
+        Running::of(&self.leader)
+    }
+
+    fn stops(&self) -> Vec<Stop> {
+        self.leader.view().rollouts.get(&repo(0)).map(|record| record.stops.clone()).unwrap_or_default()
     }
 
     fn tell(&mut self, event: String) {
@@ -265,30 +263,28 @@ impl World {
         self.leader.heard = connected.map(|node| node.name.parse().unwrap()).collect();
         self.is_calm = (self.is_calm || self.rollout().is_none()) && self.nodes.iter().all(|node| self.is_heard(node));
         let running = self.rollout();
-        let heads = [self.head(0), self.head(1)];
+        let known = self.stops();
         if let Err(error) = self.leader.lead() {
-            let view = self.leader.view();
-            return Err((Promise::Plan, format!("{error}\n{:?}\n{:?}", view.reverts, view.rollouts)));
+            return Err((Promise::Plan, format!("{error}\n{:?}", self.leader.view().rollouts)));
         }
-        let mut messages = Vec::new();
-        for (index, known) in heads.into_iter().enumerate() {
-            for revision in known + 1..=self.head(index) {
-                let record = self.leader.revision(&repo(index), revision).unwrap().unwrap();
-                self.tell(format!("r{revision} of {}: {:?}", REPOS[index], record.message));
-                messages.push(record.message);
-            }
+        let stops = self.stops();
+        for stop in stops.iter().filter(|stop| known.iter().all(|other| other.pins != stop.pins)) {
+            self.tell(format!("{:?} is pinned for {:?}: {}", stop.pins.subjects(), stop.revisions, stop.reason()));
         }
-        if let Some(rollout) = &running {
-            check_evidence(rollout, &messages, &self.nodes)?;
+        let is_paused = |running: &Running| running.rollout.paused_by.is_some();
+        // A pause ends with its rollout.
+        if running.as_ref().is_some_and(is_paused) && !self.rollout().as_ref().is_some_and(is_paused) {
+            self.paused = None;
         }
-        if let Some(rollout) = running.filter(|_| self.is_calm) {
-            self.check_blame(&rollout, heads)?;
+        if let Some(running) = &running {
+            check_evidence(running, &stops, &self.nodes)?;
+            self.check_blame(running, &stops)?;
         }
-        let Some(rollout) = self.rollout().filter(|rollout| self.is_calm && rollout.active() > 1) else {
+        let Some(running) = self.rollout().filter(|running| self.is_calm && running.rollout.newest() > 0) else {
             return Ok(());
         };
-        self.model.check_rings(&self.leader, &rollout, &self.nodes)?;
-        self.model.check_own_affected_nodes(&self.leader, &rollout, &self.nodes)
+        self.model.check_rings(&self.leader, &running, &self.nodes)?;
+        self.model.check_own_affected_nodes(&self.leader, &running, &self.nodes)
     }
 
     /// Whether the leader knows what a node runs.
@@ -297,27 +293,24 @@ impl World {
         node.is_connected && reported_in == Some(self.leader.view().epoch()) && !remembers_lost(&self.leader, node)
     }
 
-    /// Checks the commits that the cluster has made since `heads`, if it has stopped a rollout for one service.
-    fn check_blame(&self, rollout: &Rollout, heads: [u64; 2]) -> Checked {
-        let now = [self.head(0), self.head(1)];
-        let has_other_reverts = self.has_asked_for_reverts || !is_partial(self.seed);
+    /// Checks the first stop of a rollout in which one service has failed.
+    fn check_blame(&self, running: &Running, stops: &[Stop]) -> Checked {
+        let has_earlier_stops = !running.stops.is_empty() || running.rollout.taken_stops().next().is_some();
         let failing: Vec<&Node> = self.nodes.iter().filter(|node| node.record().rejected.is_some()).collect();
-        let ([node], false) = (failing.as_slice(), now == heads || has_other_reverts) else { return Ok(()) };
+        let ([node], [stop], false) = (failing.as_slice(), stops, has_earlier_stops || !self.is_calm) else {
+            return Ok(());
+        };
         let Some(failed) = node.report().and_then(|report| report.failure?.service) else { return Ok(()) };
-        let from = REPOS.map(|name| rollout.from[&name.parse().unwrap()].revision);
-        let pending = self.model.commits.iter().filter(|commit| commit.revision > from[commit.repo]);
-        // Commits that change several services, or that undo others, can tie any revert to them.
-        if pending.clone().any(|commit| commit.names.len() != 1 || commit.is_revert)
+        let mut pending = self.model.commits.iter().filter(|commit| commit.revision > running.from[commit.repo]);
+        // A commit that changes several services ties them.
+        if !matches!(stop.cause, Cause::Failed { .. })
+            || pending.any(|commit| commit.names.len() != 1)
             || node.record().accepted().held.values().filter(|held| held.behind.is_none()).count() > 1
         {
             return Ok(());
         }
-        for service in SERVICES.into_iter().filter(|service| *service != failed) {
-            let is_kept =
-                inputs(&self.leader, &node.name, service, heads) == inputs(&self.leader, &node.name, service, now);
-            require(is_kept, Promise::Blame, || format!("{failed} has failed, and {service} is reverted"))?;
-        }
-        Ok(())
+        let other = stop.pins.iter().find(|(service, ..)| *service != failed);
+        require(other.is_none(), Promise::Blame, || format!("{failed} has failed, and {other:?} is pinned"))
     }
 
     fn pass(&mut self, ms: u64) {
@@ -356,7 +349,6 @@ impl World {
         confirm: bool,
     ) -> Option<u64> {
         let before = self.head(commit.repo);
-        self.has_asked_for_reverts |= confirm;
         let result = self.leader.commit(
             commit.user,
             (&repo(commit.repo), base),
@@ -475,16 +467,13 @@ impl World {
             return Ok(());
         };
         self.lead()?;
-        let name = repo(undone.repo);
         let goes_on = self
             .rollout()
-            .is_some_and(|rollout| rollout.brings(&name, undone.revision) && !rollout.brings(&name, revision));
+            .is_some_and(|running| running.brings(undone.repo, undone.revision) && running.to[undone.repo] < revision);
         require(!goes_on, Promise::Stop, || format!("r{} goes on after its revert", undone.revision))
     }
 
     fn confirm(&mut self, user: &'static str) -> Checked {
-        let has_own =
-            self.leader.view().reverts.confirmations.iter().any(|one| one.user == user && !one.revisions.is_empty());
         let acting = if self.broken == Some(Promise::Meant) { USERS[usize::from(user == USERS[0])] } else { user };
         let confirmed = self.leader.confirm(acting).unwrap_or_default();
         self.tell(format!("{user} confirms {confirmed:?}"));
@@ -493,16 +482,22 @@ impl World {
             check_confirmed(&self.leader, commit, &self.nodes)?;
         }
         let is_of_another = self.model.commits.iter().filter(is_confirmed).any(|commit| commit.user != user);
-        require(!(has_own && is_of_another), Promise::Meant, || format!("{user} has confirmed {confirmed:?}"))
+        require(!is_of_another, Promise::Meant, || format!("{user} has confirmed {confirmed:?}"))
     }
 
     fn abort(&mut self, user: &'static str) -> Checked {
         let Some(Commit { repo: index, revision, .. }) = self.recent_commit() else { return Ok(()) };
-        self.has_asked_for_reverts = true;
         let aborted = self.leader.abort(user, &repo(index), Some(revision)).unwrap_or_default();
         self.tell(format!("{user} aborts {aborted:?}"));
-        let is_meant = aborted.is_empty() || aborted == [(repo(index), vec![revision])].into();
-        require(is_meant, Promise::Meant, || format!("the abort of r{revision} reverts {aborted:?}"))
+        let is_meant = aborted.is_empty() || aborted.get(&repo(index)).is_some_and(|all| all.contains(&revision));
+        require(is_meant, Promise::Meant, || format!("the abort of r{revision} pins {aborted:?}"))
+    }
+
+    fn retry(&mut self) {
+        if !self.stops().is_empty() {
+            self.leader.retry(&repo(0)).unwrap();
+            self.tell("admin retries".to_owned());
+        }
     }
 
     fn edit(&mut self, index: usize) {
@@ -624,11 +619,9 @@ impl World {
             check_restored(&self.leader, node)?;
             self.model.check_loads(&self.leader, node)?;
             check_secrets(&self.leader, node)?;
-            if is_partial(self.seed) {
-                check_alone(&self.leader, node)?;
-            }
+            check_alone(&self.leader, node)?;
             let has_failed = node.record().report.as_ref().is_none_or(|report| report.state != ReportState::Healthy);
-            if is_partial(self.seed) && was_at_rest && !has_failed && self.leader.view().epoch() == 0 {
+            if was_at_rest && !has_failed && self.leader.view().epoch() == 0 {
                 check_stay(&self.leader, node, ran)?;
             }
         }
@@ -657,7 +650,7 @@ impl World {
     fn receive(&mut self, index: usize) {
         let (received, node) = (self.now().instant, &mut self.nodes[index]);
         let assignment = self.leader.target(&node.name.parse().unwrap()).filter(|_| node.is_connected);
-        let Some(Assignment { mut timed, mut staying }) = assignment else { return };
+        let Some(mut timed) = assignment else { return };
         if self.broken == Some(Promise::Restore) && epoch::of_serial(timed.target.serial) > 0 {
             return;
         }
@@ -666,7 +659,6 @@ impl World {
         for one in &timed.timers.unconfirmed {
             let repo = usize::from(one.repo == REPOS[1]);
             let key = (node.name.clone(), repo, one.revision);
-            // What the cluster is about to revert for another reason needed no confirmation when the node got it.
             let due_ms =
                 one.remaining_ms.filter(|ms| *ms > 0).map(|ms| self.leader.clock_ms + ms + GRACE.as_secs() * 1000);
             self.model.deadlines.extend(due_ms.map(|due_ms| (key, due_ms)));
@@ -674,12 +666,14 @@ impl World {
         if self.broken == Some(Promise::WayBack) {
             timed.timers = Timers { unconfirmed: Vec::new(), ..timed.timers };
         }
-        if self.broken == Some(Promise::Stay) {
-            staying.clear();
+        if self.broken == Some(Promise::Stay)
+            && let Some((_, pin)) = timed.target.pins.pop_first()
+        {
+            timed.target = Target::new(timed.target.serial, pin, Default::default());
         }
         timed.timers.in_rings &= self.broken != Some(Promise::Hold);
-        node.has_had.insert(at(&timed.target.repos));
-        node.newest = Some(Followed { target: timed.target, timers: timed.timers, staying, received });
+        node.has_had.insert(at(timed.target.unpinned()));
+        node.newest = Some(Followed { target: timed.target, timers: timed.timers, received });
     }
 
     fn report(&mut self, index: usize) -> Checked {
@@ -724,7 +718,7 @@ impl World {
     /// The services of a node die while its ring holds. Either `verify` notices it, or their probes do.
     fn fail_in_hold(&mut self, by_probes: bool) -> Checked {
         let is_holding = |node: &Node| {
-            let (timed, record) = (self.leader.target(&node.name.parse().unwrap()).unwrap().timed, node.record());
+            let (timed, record) = (self.leader.target(&node.name.parse().unwrap()).unwrap(), node.record());
             let report = record
                 .report
                 .as_ref()
@@ -732,11 +726,13 @@ impl World {
             let has_verified = report.is_some_and(|report| {
                 report.state == ReportState::Healthy && report.steps.iter().any(|step| step.step == "verify")
             });
-            let is_changed = |rollout: Rollout| {
-                let from = REPOS.map(|name| rollout.from[&name.parse().unwrap()].revision);
+            let is_changed = |running: Running| {
+                let counts = |service| !running.is_excused(node, service);
                 // A node that has joined the last ring meanwhile is not affected.
-                rollout.ring_of(&node.name.parse().unwrap()) == 0
-                    && plan(&self.leader, &node.name, from) != plan(&self.leader, &node.name, at(&record.applied))
+                running.rollout.rings[0].nodes.contains(&node.name.parse().unwrap())
+                    && running.rollout.subjects().on(&node.name.parse().unwrap()).all(counts)
+                    && plan(&self.leader, &node.name, running.from)
+                        != plan(&self.leader, &node.name, at(&record.applied))
             };
             // A rollout that a restore repeats may have ended on this node already.
             let target = at(&timed.target.repos);
@@ -750,9 +746,8 @@ impl World {
         };
         let Some(index) = self.nodes.iter().position(is_holding) else { return Ok(()) };
         self.act(index, None)?;
-        let Some(rollout) = self.rollout() else { return Ok(()) };
+        let Some(running) = self.rollout() else { return Ok(()) };
         let node = &mut self.nodes[index];
-        let was_away = rollout.rings[0].failing.iter().any(|name| name.as_str() == node.name);
         if by_probes {
             node.set_health(if self.broken == Some(Promise::Canary) {
                 ServiceHealth::Unknown
@@ -768,14 +763,13 @@ impl World {
         let _ = std::fs::remove_file(node.dir.join("dead"));
         node.set_health(ServiceHealth::Healthy);
         // The node's last update may have brought a revert. The rollout does not change the service of that.
-        let [from, to] = revisions(&rollout);
-        let is_unchanged =
-            |name: String| inputs(&self.leader, &node.name, &name, from) == inputs(&self.leader, &node.name, &name, to);
+        let is_unchanged = |name: String| !running.rollout.subjects().contains(&name, &node.name.parse().unwrap());
         let blames_another = node.report().and_then(|report| report.failure?.service).is_some_and(is_unchanged);
         self.tell(format!("the services of w{index} die; their probes notice it: {by_probes}"));
         self.report(index)?;
         self.lead()?;
-        let goes_on = !was_away && !blames_another && self.rollout().is_some_and(|now| now.target == rollout.target);
+        let goes_on =
+            !blames_another && self.rollout().is_some_and(|now| now.rollout.changes == running.rollout.changes);
         let promise = if by_probes { Promise::Canary } else { Promise::Hold };
         require(!goes_on, promise, || format!("the rollout goes on although w{index} has failed"))
     }

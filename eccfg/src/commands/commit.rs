@@ -25,7 +25,7 @@ use crate::error::{CommandError, PULL_CHOICES};
 use crate::output::Style;
 use crate::prompt::yes_or_no;
 use crate::upload::Uploads;
-use crate::{local_agent, own_reverts, pulled, update, working_copy};
+use crate::{local_agent, pulled, update, working_copy};
 
 /// Commit local edits
 ///
@@ -84,7 +84,7 @@ const SKIP_INTERVAL: Duration = Duration::from_millis(500);
 /// What follows a commit: options of every command that makes one.
 #[derive(clap::Args, Debug, Clone, Copy)]
 pub(super) struct Delivery {
-    /// Have the cluster revert the commit unless `eccfg confirm` follows within this time
+    /// Roll the commit back unless `eccfg confirm` follows within this time
     #[arg(long, value_name = "DURATION")]
     pub(super) confirm: Option<HumanDuration>,
     /// Wait for the commit, and show what it did on each node, like `eccfg wait`
@@ -96,8 +96,8 @@ pub(super) struct Delivery {
     /// Do not fail for a node that was unreachable before the commit, if other nodes have proven the change
     #[arg(long, requires = "wait")]
     allow_absent: bool,
-    /// The commit is a revert that need not wait for holds.
-    #[arg(skip)]
+    /// Start each ring as soon as the previous ring is healthy; needs the same permission as `rollout promote`
+    #[arg(long)]
     pub(super) skip_holds: bool,
 }
 
@@ -168,8 +168,6 @@ pub(super) async fn deliver(
     let edited = request.edited_paths();
     let is_of_edits = request.is_of_edits;
     let settled_notes = std::mem::take(&mut request.settled_notes);
-    let changed: Vec<(String, String)> =
-        request.changed_paths().into_iter().map(|(repo, path)| (repo.to_owned(), path.to_owned())).collect();
     let mut uploads = Uploads::default();
     let mut contents = HashSet::new();
     let answer = match upload_large(&mut request, client, &mut uploads).await {
@@ -186,10 +184,7 @@ pub(super) async fn deliver(
         Err(error) => Err(error),
     };
     uploads.remove(client).await;
-    let mut answer = match (answer, wc.filter(|_| is_of_edits)) {
-        (Err(error), Some(wc)) => return Err(own_reverts::explain(error, client, wc, cx).await),
-        (answer, _) => answer?,
-    };
+    let mut answer = answer?;
     for committed in answer.repos.values_mut() {
         committed.notes.retain(|note| !settled_notes.contains(&note.message));
     }
@@ -210,12 +205,10 @@ pub(super) async fn deliver(
         // A commit is confirmed by any of its repositories, and the default needs no option.
         let option = options.min().unwrap_or_default();
         let hint = format!("`eccfg confirm{option}` keeps it, from any machine");
-        cx.ui.note(format!("the cluster reverts the commit in {within}; {hint}"));
+        cx.ui.note(format!("the nodes roll the commit back after {within}; {hint}"));
     }
-    let (followed, (warnings, notes)) =
-        tokio::join!(follow(client, wc, &answer, contents, cx), advice(client, &answer, &changed));
+    let (followed, notes) = tokio::join!(follow(client, wc, &answer, contents, cx), queue_notes(client, &answer));
     followed?;
-    warnings.into_iter().for_each(|warning| cx.ui.warning(warning));
     // `--skip-holds` has notes of its own about the queue.
     notes.into_iter().filter(|_| !delivery.skip_holds).for_each(|note| cx.ui.note(note));
     let mut rollouts = Vec::new();
@@ -235,28 +228,16 @@ pub(super) async fn deliver(
     Ok(0)
 }
 
-/// Returns warnings about files that stay reverted, and notes about the commits that this one is queued behind. `changed`
-/// has each path after its repository.
-async fn advice(
-    client: &ConfigClient,
-    answer: &MultiCommitResponse,
-    changed: &[(String, String)],
-) -> (Vec<String>, Vec<String>) {
-    let mut warnings = Vec::new();
+/// Names the commits that this one is queued behind.
+async fn queue_notes(client: &ConfigClient, answer: &MultiCommitResponse) -> Vec<String> {
     let mut notes = Vec::new();
     for (repo, committed) in answer.repos.iter().filter(|(_, committed)| !committed.unchanged) {
         let revision = committed.revision;
-        let paths: Vec<&str> = changed.iter().filter(|(own, _)| own == repo).map(|(_, path)| path.as_str()).collect();
-        let (left_out, summaries) = tokio::join!(
-            own_reverts::left_out(client, repo, revision, &paths),
-            client.rollouts(repo, revision - 1, revision)
-        );
-        warnings.extend(left_out);
-        for summary in summaries.unwrap_or_default() {
+        for summary in client.rollouts(repo, revision - 1, revision).await.unwrap_or_default() {
             notes.extend(verdict::queue_notes(repo, revision, &summary.subclusters));
         }
     }
-    (warnings, notes)
+    notes
 }
 
 /// Ends the holds of the commit's rollouts. One that waits behind another has none yet.
@@ -267,7 +248,7 @@ async fn skip_holds(
     cx: &mut Context<'_>,
 ) -> Result<(), CommandError> {
     for (repo, committed) in answer.repos.iter().filter(|(_, committed)| !committed.unchanged) {
-        let failed = |error| CommandError::caused_by("the revert is committed, and keeps its holds", error);
+        let failed = |error| CommandError::caused_by("the commit is stored, and keeps its holds", error);
         let mut shown = BTreeSet::new();
         loop {
             let rollout = client.rollout(repo, &RevisionSpec::Number(committed.revision)).await?;
@@ -281,7 +262,7 @@ async fn skip_holds(
                 break;
             }
             if deadline.is_some_and(|deadline| Instant::now() >= deadline) {
-                return Err(CommandError::failed("the revert is committed, still waits, and keeps its holds"));
+                return Err(CommandError::failed("the commit is stored, still waits, and keeps its holds"));
             }
             tokio::time::sleep(SKIP_INTERVAL).await;
         }
@@ -289,18 +270,16 @@ async fn skip_holds(
     Ok(())
 }
 
-/// Says what holds a revert up in a subcluster, apart from holds, and which commands end that.
+/// Says what holds a commit up in a subcluster, apart from holds, and which commands end that.
 fn in_the_way(stage: &SubclusterRollout) -> Option<String> {
     let subcluster = &stage.subcluster;
-    let waits = format!("the revert waits in {subcluster}: {}", stage.reason.as_ref()?);
+    let waits = format!("the commit waits in {subcluster}: {}", stage.reason.as_ref()?);
     // The name of the subcluster selects its rollout, also one that brings only revisions of `global`.
     let resume = format!("`eccfg rollout resume --repo {subcluster}` ends a pause");
     match stage.state {
-        // The reason has the commands.
-        RolloutStage::Waiting if stage.blocked => Some(waits),
         RolloutStage::Waiting => Some(format!(
             "{waits}; `eccfg rollout promote --repo {subcluster}` ends one ring of that rollout, \
-             `eccfg rollout abort --repo {subcluster}` reverts it, and {resume}"
+             `eccfg rollout abort --repo {subcluster}` stops it, and {resume}"
         )),
         RolloutStage::Paused => Some(format!("{waits}; {resume}")),
         _ => None,
@@ -422,15 +401,6 @@ impl RepoPart {
 }
 
 impl Request {
-    /// Returns each changed path after its repository.
-    fn changed_paths(&self) -> Vec<(&str, &str)> {
-        let mut paths = Vec::new();
-        for (repo, part) in &self.repos {
-            paths.extend(part.changes.iter().map(|change| (repo.as_str(), change.request.path.as_str())));
-        }
-        paths
-    }
-
     fn content_bytes(&self) -> usize {
         self.repos.values().map(RepoPart::content_bytes).sum()
     }

@@ -1,16 +1,14 @@
 //! `eccfg confirm`.
 
-use ec_wire::{ConfirmResponse, ConfirmedCommit};
-
 use crate::connect::Access;
 use crate::context::Context;
 use crate::error::CommandError;
 
-/// Confirm a commit, so that the cluster does not revert it
+/// Confirm a commit, so that the nodes keep it
 ///
-/// The cluster reverts a commit made with `eccfg commit --confirm 10m` unless you run this command in time, from any
-/// machine. A change that locks you out is therefore undone automatically. In a staged rollout, the timer restarts with
-/// each ring (stage), and the commit is kept once you confirm it in the last ring.
+/// The nodes roll back a commit made with `eccfg commit --confirm 10m` unless you run this command in time, from any
+/// machine. A change that locks you out is therefore undone automatically. The time begins when the last ring (stage)
+/// has the commit.
 ///
 /// If a failure keeps a commit from reaching the nodes, you cannot confirm it until an affected node runs it.
 #[derive(clap::Args, Debug)]
@@ -18,7 +16,7 @@ use crate::error::CommandError;
   eccfg confirm
   eccfg confirm 47")]
 pub struct Args {
-    /// The revision [default: your own unconfirmed commit, or else the only unconfirmed one]
+    /// The revision [default: your own unconfirmed commit]
     #[arg(value_name = "REV")]
     revision: Option<String>,
     /// The repository [default: with REV the one at the working copy's root, otherwise any]
@@ -39,8 +37,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     let answer = if revision.is_none() && args.repo.is_none() {
         client.confirm_own().await?
     } else {
-        let ConfirmResponse { revisions, to_come } = client.confirm(&repo, revision).await?;
-        ConfirmedCommit { revisions, to_come, author: None }
+        client.confirm(&repo, revision).await?
     };
     if cx.ui.json() {
         cx.ui.json_document(&answer)?;
@@ -48,13 +45,6 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     }
     let revisions = answer.revisions.iter().map(|(repo, revision)| format!("revision {revision} of {repo}"));
     let revisions = revisions.collect::<Vec<_>>().join(" and ");
-    let by =
-        answer.author.as_deref().map(|author| format!(" by {}", ec_wire::text::printable(author))).unwrap_or_default();
-    if answer.to_come.is_empty() {
-        cx.ui.progress(format!("Confirmed {revisions}{by}"))?;
-    } else {
-        cx.ui.progress(format!("Confirmed {revisions}{by} in the rings so far"))?;
-        cx.ui.note(format!("the time begins anew with the next ring of {}: confirm again", answer.to_come.join(", ")));
-    }
+    cx.ui.progress(format!("Confirmed {revisions}"))?;
     Ok(0)
 }

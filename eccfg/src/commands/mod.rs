@@ -36,7 +36,6 @@ mod provider;
 mod pull;
 mod put;
 mod recipes;
-mod redo;
 mod render;
 mod resolve;
 mod revert;
@@ -88,7 +87,6 @@ pub enum Command {
     Diff(diff::Args),
     Revert(revert::Args),
     Rollback(rollback::Args),
-    Redo(redo::Args),
     Adopt(adopt::Args),
     Resolve(resolve::Args),
     Delete(delete::Args),
@@ -167,7 +165,6 @@ async fn run(command: Command, linked: LinkedAgent, cx: &mut Context<'_>) -> Res
         Command::Status(args) => status::run(&args, cx).await,
         Command::Diff(args) => diff::run(&args, cx).await,
         Command::Forget(args) => forget::run(&args, cx).await,
-        Command::Redo(args) => redo::run(&args, cx).await,
         Command::Revert(args) => revert::run(&args, cx).await,
         Command::Rollback(args) => rollback::run(&args, cx).await,
         Command::Adopt(args) => adopt::run(&args, linked, cx).await,

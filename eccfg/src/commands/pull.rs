@@ -13,7 +13,7 @@ use crate::error::CommandError;
 use crate::output::Style;
 use crate::update::{self, FileChange, Follow, UpdateSummary};
 use crate::working_copy::CopyMetadata;
-use crate::{continuity, local_agent, own_reverts, working_copy};
+use crate::{continuity, local_agent, working_copy};
 
 /// Update the working copy
 ///
@@ -62,13 +62,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     };
     refuse_if_held(&wc).await?;
     let before = update::bases(&wc)?;
-    let summary = match update::pull(&client, &wc, &follow, &options).await {
-        Ok(summary) => summary,
-        Err(error) => return Err(own_reverts::explain(error.into(), &client, &wc, cx).await),
-    };
-    if !args.auto {
-        own_reverts::note(&own_reverts::of(&client, &wc, cx).await, cx.ui);
-    }
+    let summary = update::pull(&client, &wc, &follow, &options).await?;
     if !summary.changes.is_empty() && summary.conflicts.is_empty() {
         local_agent::wake().await;
     }

@@ -10,7 +10,8 @@ use repos::RepoPath;
 use repos::worktree::WorktreeError;
 
 use super::commit;
-use super::rollback::{self, Undo};
+use super::commit::Delivery;
+use super::rollback::{self};
 use super::stored::{self, name_of};
 use crate::arguments::{no_such_path, unknown_paths};
 use crate::client::ConfigClient;
@@ -55,7 +56,7 @@ pub struct Args {
     #[arg(long, value_name = "REASON", requires = "commit")]
     emergency: Option<String>,
     #[command(flatten)]
-    undo: Undo,
+    delivery: Delivery,
 }
 
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
@@ -66,7 +67,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     if let Some(file) = unknown.iter().find(|file| super::is_revision(file)) {
         return Err(no_such_path(file, format!("`eccfg revert --commit {}` undoes that revision", file.display())));
     }
-    if args.undo.delivery.wait || args.undo.delivery.confirm.is_some() || args.undo.skip_holds {
+    if args.delivery.wait || args.delivery.confirm.is_some() || args.delivery.skip_holds {
         return Err(CommandError::usage(
             "--wait, --confirm and --skip-holds need --commit",
             "local edits are reverted at once",
@@ -143,7 +144,7 @@ async fn undo(revision: &RevisionSpec, args: &Args, cx: &mut Context<'_>) -> Res
     let subject = detail.message.lines().next().unwrap_or_default();
     let message = args.message.clone().unwrap_or_else(|| format!("Revert {name}: {subject}"));
     let message = revert_message(message, &repo, &name_of(&before), &name_of(&undone));
-    commit::deliver(&args.undo.delivery(), request, message, &client, wc, cx).await.map_err(|error| match error {
+    commit::deliver(&args.delivery, request, message, &client, wc, cx).await.map_err(|error| match error {
         CommandError::Conflict { paths, .. } if !paths.is_empty() => CommandError::Conflict {
             message: format!("later revisions overlap with {name}; nothing was committed"),
             paths,

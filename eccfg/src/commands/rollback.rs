@@ -45,25 +45,7 @@ pub struct Args {
     #[arg(long, value_name = "REASON")]
     emergency: Option<String>,
     #[command(flatten)]
-    undo: Undo,
-}
-
-/// What follows a commit that takes others back.
-#[derive(clap::Args, Debug, Clone, Copy)]
-pub(super) struct Undo {
-    /// Start each ring as soon as the previous ring is healthy; needs the same permission as `rollout promote`
-    #[arg(long)]
-    pub(super) skip_holds: bool,
-    #[command(flatten)]
-    pub(super) delivery: Delivery,
-}
-
-impl Undo {
-    pub(super) fn delivery(self) -> Delivery {
-        let mut delivery = self.delivery;
-        delivery.skip_holds = self.skip_holds;
-        delivery
-    }
+    delivery: Delivery,
 }
 
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
@@ -114,7 +96,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         }
     });
     let message = revert_message(message, &repo, &name_of(&to), &name_of(&head));
-    commit::deliver(&args.undo.delivery(), request, message, &client, wc, cx).await
+    commit::deliver(&args.delivery, request, message, &client, wc, cx).await
 }
 
 /// Leaves out of the differences what a rollback of a whole repository keeps.

@@ -5,11 +5,12 @@ mod promote;
 use std::collections::BTreeMap;
 
 use ec_daemon::usage;
+use ec_wire::name_lists::with_commas;
 use ec_wire::units::HumanDuration;
 use ec_wire::verdict;
 use ec_wire::{
-    GLOBAL, NodeHealth, RevisionSpec, Rollout, RolloutAction, RolloutNode, RolloutRing, RolloutStage, RolloutState,
-    Stop, SubclusterRollout,
+    Aborted, GLOBAL, NodeHealth, RevisionSpec, Rollout, RolloutAction, RolloutNode, RolloutRing, RolloutStage,
+    RolloutState, Stop, SubclusterRollout,
 };
 use serde::Serialize;
 
@@ -54,22 +55,18 @@ struct Target {
 enum Change {
     /// Pause the rollout before its next ring
     ///
-    /// A ring that fails still stops the rollout. The pause lasts until you resume, even if the rollout stops.
+    /// A ring that fails still pins its services.
     #[command(after_help = "Examples:
   eccfg rollout pause")]
     Pause(Target),
-    /// Continue the rollout after a pause or a conflict
-    ///
-    /// When a rollout stops, the cluster reverts its change. If later commits conflict with the revert, the nodes keep
-    /// their previous configuration. Undo or fix the change by hand, and then run this command to continue with the
-    /// newest revision.
+    /// Continue the rollout after a pause
     #[command(after_help = "Examples:
   eccfg rollout resume")]
     Resume(Target),
-    /// Stop, and revert the change
+    /// Stop, and roll the change back
     ///
-    /// The affected services roll back at once. REV may also be a revision that is waiting for `eccfg confirm`, or is
-    /// queued behind another rollout. Other revisions of its rollout begin again in the first ring.
+    /// The affected services roll back at once, and stay pinned until you revert the commit or retry it. REV may also be a
+    /// revision that is waiting for `eccfg confirm`, or is queued behind another rollout. Commits to other services go on.
     #[command(after_help = "Examples:
   eccfg rollout abort
   eccfg rollout abort 47")]
@@ -77,6 +74,19 @@ enum Change {
         /// The revision [default: all revisions of the running rollout, or else your own waiting commit]
         #[arg(value_name = "REV")]
         revision: Option<String>,
+        #[command(flatten)]
+        target: Target,
+    },
+    /// Roll pinned commits out again, as they are
+    ///
+    /// Use it if the cause of a failure was on a node, or after an abort or a missed confirmation. You need the permissions
+    /// that these commits took.
+    #[command(after_help = "Examples:
+  eccfg rollout retry
+  eccfg rollout retry nginx")]
+    Retry {
+        /// Only the commits that this service is pinned for [default: all]
+        service: Option<String>,
         #[command(flatten)]
         target: Target,
     },
@@ -108,7 +118,7 @@ struct RolloutJson<'a> {
     nodes: BTreeMap<&'a str, &'a RolloutNode>,
     #[serde(skip_serializing_if = "Option::is_none")]
     confirm_within: Option<HumanDuration>,
-    /// What the cluster has reverted since a user's commit last reached all nodes.
+    /// The services that are pinned.
     #[serde(skip_serializing_if = "<[Stop]>::is_empty")]
     stops: &'a [Stop],
     /// The revisions of `global` that are on their way in the subcluster.
@@ -126,7 +136,14 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
             let revision = revision.as_deref().map(super::revision_number).transpose()?;
             let repo = cx.repo_or_outer(target.repo.as_deref(), wc.as_ref());
             let client = cx.connect(wc.as_ref(), Access::User).await?;
-            return abort(&client, &repo, revision, cx).await;
+            let aborted = client.abort(&repo, revision).await?;
+            return report(&aborted, &format!("The rollout of {repo} is aborted: no node keeps"), cx);
+        }
+        Some(Change::Retry { service, target }) => {
+            let repo = cx.repo_or_outer(target.repo.as_deref(), wc.as_ref());
+            let client = cx.connect(wc.as_ref(), Access::User).await?;
+            let retried = client.retry_rollout(&repo, service.clone()).await?;
+            return report(&retried, &format!("The next rollout of {repo} brings"), cx);
         }
         Some(Change::Promote { revision, target }) => {
             let revision = revision.as_deref().map(super::revision).transpose()?;
@@ -150,7 +167,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     let mut stops = Vec::new();
     if wants_stops {
         match client.stops(&repo).await {
-            Err(error) if error.status() == Some(403) => cx.ui.note("earlier stops are hidden from this account"),
+            Err(error) if error.status() == Some(403) => cx.ui.note("the stops are hidden from this account"),
             answer => stops = answer?,
         }
     }
@@ -166,11 +183,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         }
     }
     if !is_json {
-        show_stops(&repo, &stops, cx)?;
-        // The same rollouts bring the commits to `global`. An account may lack the permission to read it.
-        if wants_stops && repo != GLOBAL {
-            show_stops(GLOBAL, &client.stops(GLOBAL).await.unwrap_or_default(), cx)?;
-        }
+        show_stops(&stops, cx)?;
     }
     Ok(0)
 }
@@ -184,35 +197,32 @@ fn shown_revision(word: &str) -> Result<RevisionSpec, CommandError> {
     }
 }
 
-fn show_stops(repo: &str, stops: &[Stop], cx: &mut Context<'_>) -> Result<(), CommandError> {
-    for Stop { revision, reason, author } in stops {
-        cx.ui.line(format!("Revision {revision} of {repo} was stopped and reverted: {}", one_line(reason)))?;
-        if !author.is_empty() {
-            cx.ui.line(format!("  It is a commit of {}", one_line(author)))?;
-        }
+fn show_stops(stops: &[Stop], cx: &mut Context<'_>) -> Result<(), CommandError> {
+    for stop in stops {
+        cx.ui.line(format!("Pinned in {}: {}", stop.subcluster, stop.pinned))?;
+        cx.ui.line(format!("  {}", describe(stop)))?;
+        let commits: Vec<String> = stop.commits.iter().map(ToString::to_string).collect();
+        cx.ui.line(format!("  It holds back {}", with_commas(&commits)))?;
+        cx.ui.line(format!("  To end it, {}", stop.remedy()))?;
     }
     Ok(())
 }
 
-async fn abort(
-    client: &ConfigClient,
-    repo: &str,
-    revision: Option<u64>,
-    cx: &mut Context<'_>,
-) -> Result<u8, CommandError> {
-    let aborted = client.abort(repo, revision).await?;
+/// Says which revision has stopped, and why.
+pub(super) fn describe(stop: &Stop) -> String {
+    format!("r{} of {} has stopped: {}", stop.revision, stop.repo, one_line(&stop.reason))
+}
+
+/// Prints the revisions that a command has applied to, after the beginning of a sentence.
+fn report(answer: &Aborted, beginning: &str, cx: &mut Context<'_>) -> Result<u8, CommandError> {
     if cx.ui.json() {
-        cx.ui.json_document(&aborted)?;
+        cx.ui.json_document(answer)?;
     }
     let revisions =
-        aborted.revisions.iter().flat_map(|(repo, all)| all.iter().map(move |one| format!("r{one} of {repo}")));
+        answer.revisions.iter().flat_map(|(repo, all)| all.iter().map(move |one| format!("r{one} of {repo}")));
     let names: Vec<String> = revisions.collect();
     let what = if names.is_empty() { "the change".to_owned() } else { names.join(", ") };
-    cx.ui.progress(format!("The rollout of {repo} is aborted: the cluster reverts {what}"))?;
-    let stages = read(client, repo, None).await.unwrap_or_default().into_iter().flat_map(|rollout| rollout.subclusters);
-    if let Some(why) = stages.filter(|stage| stage.blocked).find_map(|stage| stage.reason) {
-        cx.ui.note(one_line(&why));
-    }
+    cx.ui.progress(format!("{beginning} {what}"))?;
     Ok(0)
 }
 
@@ -243,8 +253,7 @@ async fn pending_global(client: &ConfigClient, subcluster: &str) -> Vec<Rollout>
     let extent = Extent { subcluster: Some(subcluster), ..Extent::default() };
     let mut rollouts = read_newest(client, GLOBAL, extent).await.unwrap_or_default();
     for rollout in &mut rollouts {
-        let is_over = |stage: &SubclusterRollout| matches!(stage.state, RolloutStage::Done | RolloutStage::Reverted);
-        rollout.subclusters.retain(|stage| stage.subcluster == subcluster && !is_over(stage));
+        rollout.subclusters.retain(|stage| stage.subcluster == subcluster && stage.state.is_underway());
     }
     rollouts.retain(|rollout| !rollout.subclusters.is_empty());
     rollouts
@@ -261,27 +270,13 @@ fn stages(rollout: &Rollout) -> Vec<SubclusterRollout> {
         hold: HumanDuration::default(),
         nodes: rollout.nodes.keys().cloned().collect(),
     };
-    vec![SubclusterRollout {
-        subcluster: rollout.repo.clone(),
-        state: if rollout.state == RolloutState::Done { RolloutStage::Done } else { RolloutStage::Running },
-        reason: None,
-        behind: None,
-        blocked: false,
-        at_once: true,
-        rings: vec![all],
-        hold_left: None,
-        changes: Vec::new(),
-        unconfirmed: Vec::new(),
-        from: None,
-        corrected_by: None,
-        running: Vec::new(),
-        ahead_hold_left: None,
-    }]
+    let state = if rollout.state == RolloutState::Done { RolloutStage::Done } else { RolloutStage::Running };
+    vec![SubclusterRollout { at_once: true, rings: vec![all], ..SubclusterRollout::new(rollout.repo.clone(), state) }]
 }
 
-/// The servers keep only the rings of a subcluster's newest rollout, and a revert may need no rollout.
-fn is_done_without_rings(stage: &SubclusterRollout) -> bool {
-    stage.state == RolloutStage::Done && stage.rings.is_empty()
+/// The servers keep the rings only while a rollout runs.
+fn has_ended_without_rings(stage: &SubclusterRollout) -> bool {
+    !stage.state.is_underway() && stage.rings.is_empty()
 }
 
 /// Looks up the subcluster of each node, if the rollout's rings do not settle that. Otherwise the result is empty.
@@ -291,7 +286,7 @@ async fn subclusters_by_node(
 ) -> Result<BTreeMap<String, String>, CommandError> {
     if rollout.nodes.is_empty()
         || rollout.subclusters.len() < 2
-        || !rollout.subclusters.iter().any(is_done_without_rings)
+        || !rollout.subclusters.iter().any(has_ended_without_rings)
     {
         return Ok(BTreeMap::new());
     }
@@ -314,7 +309,7 @@ fn nodes_of<'a>(
 ) -> BTreeMap<&'a str, &'a RolloutNode> {
     let mut nodes = BTreeMap::new();
     for (name, node) in &rollout.nodes {
-        let belongs = if is_done_without_rings(stage) {
+        let belongs = if has_ended_without_rings(stage) {
             is_outside_rings(rollout, name) && subclusters.get(name).is_none_or(|own| *own == stage.subcluster)
         } else {
             has_in_ring(stage, name)
@@ -338,7 +333,6 @@ fn summary(rollout: &Rollout, stage: &SubclusterRollout, nodes: &BTreeMap<&str, 
         RolloutStage::Done if unhealthy > 0 => format!("not healthy on {unhealthy} of its nodes"),
         RolloutStage::Done if rollout.confirm_within.is_some() => "done, but not confirmed".to_owned(),
         RolloutStage::Done if failed > 0 => format!("done, but another change has failed on {failed} of its nodes"),
-        _ if stage.corrected_by.is_some() => "replaced".to_owned(),
         state => state.to_string(),
     }
 }
@@ -375,12 +369,10 @@ fn show(
     if let Some(queue) = verdict::queue(stage) {
         cx.ui.line(format!("  {queue}"))?;
     }
-    let names_pause = matches!(stage.state, RolloutStage::Paused | RolloutStage::Waiting);
-    if rollout.paused.contains(&stage.subcluster) && !names_pause {
-        let subcluster = &stage.subcluster;
-        cx.ui.line(format!("  Rollouts are paused until `eccfg rollout resume --repo {subcluster}`"))?;
+    if let Some(stop) = stage.stop.as_ref().filter(|_| stops.is_empty()) {
+        cx.ui.line(format!("  {}; {}", stop.pinned, stop.remedy()))?;
     }
-    if stage.state == RolloutStage::Reverted {
+    if matches!(stage.state, RolloutStage::Reverted | RolloutStage::Replaced) {
         // Its nodes have other revisions now.
         return Ok(());
     }
@@ -407,14 +399,14 @@ fn show(
     cx.ui.lines(verdict::node_lines(&listed).into_iter().chain(verdict::warnings_of(&listed)))?;
     for other in stage.unconfirmed.iter().filter(|other| **other != rollout.revision) {
         let option = super::confirm::repo_option(&rollout.repo, cx);
-        cx.ui.note(format!("r{other} is reverted unless `eccfg confirm {other}{option}` keeps it"));
+        cx.ui.note(format!("r{other} is rolled back unless `eccfg confirm {other}{option}` keeps it"));
     }
     if let Some(left) = rollout.confirm_within {
         let (revision, option) = (rollout.revision, super::confirm::repo_option(&rollout.repo, cx));
         cx.ui.note(if rollout.confirm_paused {
-            format!("a restore has paused its confirmation: `eccfg confirm {revision}{option}` keeps it")
+            format!("a restore or an upgrade has paused its confirmation: `eccfg confirm {revision}{option}` keeps it")
         } else {
-            format!("it is reverted in {left} unless `eccfg confirm {revision}{option}` keeps it")
+            format!("it is rolled back in {left} unless `eccfg confirm {revision}{option}` keeps it")
         });
     }
     Ok(())

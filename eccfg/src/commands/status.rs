@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use ec_client::leftovers::is_untracked_leftover;
+use ec_wire::Stop;
 use ec_wire::error::Chain;
 use ec_wire::name_lists::with_commas;
-use ec_wire::redo::OwnRevert;
 use ec_wire::remedies::remedy_for;
 use ec_wire::source::SourceStatus;
 use ec_wire::verdict::{self, Lag};
@@ -25,7 +25,7 @@ use crate::error::CommandError;
 use crate::fleet;
 use crate::local_agent::{self, AgentStatus};
 use crate::output::Style;
-use crate::{own_reverts, update, working_copy};
+use crate::{update, working_copy};
 
 /// Show local edits, conflicts, and how far the working copy is behind
 ///
@@ -71,9 +71,9 @@ struct Report {
     heads: BTreeMap<String, Head>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     sources: Vec<SourceStatus>,
-    /// The user's revisions that the cluster has reverted since the user's last commit.
+    /// The services that are pinned in the subcluster of the working copy.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    reverted: Vec<OwnRevert>,
+    stops: Vec<Stop>,
     #[serde(skip_serializing_if = "Option::is_none")]
     node: Option<NodeInfo>,
     /// The state of the server on the node, if there is one.
@@ -178,8 +178,9 @@ async fn add_remote_state(
     for mount in wc.iter().flat_map(|wc| wc.mounts()) {
         report.heads.insert(mount.name.clone(), client.head(&mount.name).await?);
     }
-    if let Some(wc) = wc {
-        report.reverted = own_reverts::of(&client, wc, cx).await;
+    for repo in report.heads.keys().filter(|repo| *repo != ec_wire::GLOBAL) {
+        // An account with limits may not get the list.
+        report.stops.extend(client.stops(repo).await.unwrap_or_default());
     }
     let named = args.node.is_some();
     let node = match &args.node {
@@ -223,7 +224,10 @@ fn print(args: &Args, report: &Report, cx: &mut Context<'_>) -> Result<(), Comma
     if let Some(agent) = &report.agent {
         print_agent(args, agent, cx)?;
     }
-    own_reverts::note(&report.reverted, cx.ui);
+    for stop in &report.stops {
+        cx.ui.warning(format!("{}; {}", super::rollout::describe(stop), stop.pinned));
+        cx.ui.note(stop.remedy());
+    }
     if let Some(error) = &report.server_error {
         cx.ui.note(format!("only the local state is shown: {error}"));
     }

@@ -9,13 +9,12 @@ use std::time::Duration;
 use ec_daemon::client::Incoming;
 use ec_wire::backoff::Backoff;
 use ec_wire::name_lists::with_commas;
-use ec_wire::redo;
 use ec_wire::remedies::remedy_for;
 use ec_wire::units::HumanDuration;
-use ec_wire::verdict::{self, Tally};
+use ec_wire::verdict::{self, NodeOutcome, Tally};
 use ec_wire::{
     ClientError, FailureCause, GLOBAL, NodeHealth, RevisionSpec, Rollout, RolloutNode, RolloutStage, RolloutState,
-    SubclusterRollout,
+    Stop, SubclusterRollout,
 };
 use tokio::time::Instant;
 
@@ -28,6 +27,8 @@ use crate::error::CommandError;
 
 /// The default of `--timeout`, here and in `eccfg commit`.
 pub const DEFAULT_TIMEOUT: &str = "2m";
+/// How long a failure in a ring is followed, so that the error can say what is pinned. A ring may also tolerate the failure.
+const STOP_FOLLOWS_WITHIN: Duration = Duration::from_secs(3);
 const LAST_ANSWER: Duration = Duration::from_secs(5);
 
 /// Wait for a revision, and show what it did on each node
@@ -40,9 +41,9 @@ const LAST_ANSWER: Duration = Duration::from_secs(5);
 /// still to come, unless you ask for all rings.
 ///
 /// With REV, only the services that this revision changes are considered. Without REV, all services are considered, and
-/// so is a pending commit to `global`. The command then also fails if a commit is reverted that was still rolling out.
+/// so is a pending commit to `global`. The command then also fails if a service is pinned.
 ///
-/// A revision that the cluster or a user has reverted is never healthy. The same applies to a revision that failed on a
+/// A revision that is pinned or reverted is never healthy. The same applies to a revision that failed on a
 /// node and was corrected by a later commit before it ran there.
 ///
 /// Exits with 0 if all nodes are healthy. Exits with 1 if a node has failed, is unreachable or did not finish in time,
@@ -86,28 +87,8 @@ impl<'a> Until<'a> {
     }
 
     fn is_reached(self, rollout: &Rollout) -> bool {
-        let goes_on = rollout.subclusters.iter().any(|stage| is_unfinished(rollout, stage) && !has_halted(stage));
+        let goes_on = rollout.subclusters.iter().any(|stage| stage.state.is_underway());
         rollout.state == RolloutState::Done && !(self.all_rings && goes_on)
-    }
-}
-
-/// Whether a revision has not passed its rollout in a subcluster. Until then, another commit of the rollout can take its
-/// services back.
-fn is_unfinished(rollout: &Rollout, stage: &SubclusterRollout) -> bool {
-    match stage.state {
-        RolloutStage::Done => false,
-        // The rollout cannot end before the revision's own confirmation, and that follows the wait.
-        RolloutStage::Running | RolloutStage::Paused => !is_in_last_ring(stage) || rollout.confirm_within.is_none(),
-        RolloutStage::Waiting | RolloutStage::Stopped | RolloutStage::Reverted => true,
-    }
-}
-
-/// Whether it is no use to wait, because the revision is reverted or a revert is in conflict.
-fn has_halted(stage: &SubclusterRollout) -> bool {
-    match stage.state {
-        RolloutStage::Stopped | RolloutStage::Reverted => true,
-        RolloutStage::Waiting => stage.blocked,
-        RolloutStage::Running | RolloutStage::Paused | RolloutStage::Done => false,
     }
 }
 
@@ -115,12 +96,18 @@ fn is_in_last_ring(stage: &SubclusterRollout) -> bool {
     stage.rings.iter().all(|ring| ring.reached)
 }
 
+/// Whether a node has failed in a ring, and the leader has not pinned its services yet.
+fn is_about_to_stop(rollout: &Rollout) -> bool {
+    let has_failed = rollout.nodes.values().any(|node| node.outcome == Some(NodeOutcome::Failed));
+    has_failed && rollout.subclusters.iter().any(|stage| !stage.at_once && stage.state.is_underway())
+}
+
 /// Whether further nodes are going to get the revision, unless an operator or a failure prevents it.
 fn has_rings_to_come(rollout: &Rollout) -> bool {
     rollout.subclusters.iter().any(|stage| match stage.state {
         RolloutStage::Running | RolloutStage::Paused => !is_in_last_ring(stage),
-        RolloutStage::Waiting => !stage.blocked,
-        RolloutStage::Done | RolloutStage::Stopped | RolloutStage::Reverted => false,
+        RolloutStage::Waiting => true,
+        RolloutStage::Done | RolloutStage::Stopped | RolloutStage::Reverted | RolloutStage::Replaced => false,
     })
 }
 
@@ -153,13 +140,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     {
         global = None;
     }
-    let mut rollout = until_done(&client, &repo, &revision, until, cx).await?;
-    if let Some(earlier) = underway.first()
-        && Tally::of(&rollout).unhealthy.is_empty()
-        && let Some(paused) = earlier.paused(&client, &done_despite_pause(&rollout)).await?
-    {
-        rollout = until_done(&client, &repo, &RevisionSpec::Number(paused), until, cx).await?;
-    }
+    let rollout = until_done(&client, &repo, &revision, until, cx).await?;
     let mut rollouts = vec![rollout];
     if cx.ui.json() {
         cx.ui.json_document(&rollouts[0])?;
@@ -178,7 +159,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
 async fn is_on_its_way(client: &ConfigClient, revision: &RevisionSpec, extent: Extent<'_>) -> bool {
     // An account may lack the permission to follow it.
     let Ok(now) = client.rollout_in(GLOBAL, revision, extent).await else { return false };
-    matches!(now.subclusters.as_slice(), [stage] if !matches!(stage.state, RolloutStage::Done | RolloutStage::Reverted))
+    matches!(now.subclusters.as_slice(), [stage] if stage.state.is_underway())
 }
 
 /// A server that lags behind would name an earlier revision, which may well be healthy.
@@ -204,12 +185,6 @@ fn unanswered(last_error: Option<ClientError>) -> CommandError {
     last_error.map_or_else(|| CommandError::failed("no server has answered in time"), CommandError::from)
 }
 
-/// Returns the paused subclusters in which a revision is done.
-fn done_despite_pause(rollout: &Rollout) -> Vec<String> {
-    let done = rollout.subclusters.iter().filter(|stage| stage.state == RolloutStage::Done);
-    done.map(|stage| stage.subcluster.clone()).filter(|name| rollout.paused.contains(name)).collect()
-}
-
 /// Follows a revision until every node has ended, or until the deadline. Prints the healthy nodes of each ring that ends.
 pub async fn until_done(
     client: &ConfigClient,
@@ -224,9 +199,14 @@ pub async fn until_done(
     let mut printed = BTreeMap::new();
     // An earlier revision may have used all of the time. The state of this one is still wanted.
     let first_deadline = if until.deadline <= Instant::now() { Instant::now() + LAST_ANSWER } else { until.deadline };
-    while newest.as_ref().is_none_or(|rollout| !until.is_reached(rollout)) {
+    loop {
+        let deadline = match &newest {
+            None => first_deadline,
+            Some(rollout) if !until.is_reached(rollout) => until.deadline,
+            Some(rollout) if is_about_to_stop(rollout) => until.deadline.min(Instant::now() + STOP_FOLLOWS_WITHIN),
+            Some(_) => break,
+        };
         let next = activity.show_until(events.next(), newest.as_ref(), cx.ui);
-        let deadline = if newest.is_none() { first_deadline } else { until.deadline };
         let event = match tokio::time::timeout_at(deadline, next).await {
             Err(_) => break,
             Ok(Err(error)) => return Err(error.into()),
@@ -312,6 +292,9 @@ pub(super) fn conclude_for(
             let hint = format!("`eccfg wait {correction} --repo {repo}` shows whether the correction is healthy");
             return Err(CommandError::failed(message).or_hint(&hint));
         }
+        if let Some(stop) = rollout.subclusters.iter().find_map(|stage| stage.stop.as_ref()) {
+            return Err(stopped(origin, rollout, stop));
+        }
         let tally = if origin == Origin::Source { Tally::of_deployment(rollout) } else { Tally::of(rollout) };
         verdict::warnings(rollout).into_iter().for_each(|warning| cx.ui.warning(warning));
         tally.note().into_iter().for_each(|note| cx.ui.note(note));
@@ -338,11 +321,6 @@ pub(super) fn conclude_for(
             cx.ui.note(format!("no node that follows {repo} is reachable"));
         } else if tally.unhealthy.is_empty() {
             cx.ui.progress(format!("Revision {revision} of {repo} {}", tally.predicate(rollout)))?;
-            if all_rings && rollout.confirm_within.is_some() && reverts_on_failure(rollout) {
-                cx.ui.warning(format!(
-                    "its rollout can still be reverted; confirm it, and run `eccfg wait {revision} --repo {repo} --all-rings`"
-                ));
-            }
             if let Some(note) = rollout.unused_note() {
                 cx.ui.note(note);
             }
@@ -361,9 +339,25 @@ pub(super) fn conclude_for(
     Err(CommandError::Unhealthy { message: messages.join("; "), nodes, hint })
 }
 
+/// Returns the error for a revision that a stop holds back.
+fn stopped(origin: Origin, rollout: &Rollout, stop: &Stop) -> CommandError {
+    let mut failed = Tally::of(rollout).unhealthy;
+    failed.retain(|(_, node)| node.state == NodeHealth::Failed);
+    let mut nodes = verdict::node_lines(&failed);
+    if failed.is_empty() {
+        nodes.push(super::rollout::describe(stop));
+    }
+    let hint = match origin {
+        Origin::Cluster => stop.remedy(),
+        Origin::Source => "correct or revert it in the source, or deploy it again with --retry".to_owned(),
+    };
+    let message = format!("revision {} of {} has stopped: {}", rollout.revision, rollout.repo, stop.pinned);
+    CommandError::Unhealthy { message, nodes, hint }
+}
+
 /// Fails for a revision whose rollout has not ended, and says what that waits for.
 fn require_ended(rollout: &Rollout) -> Result<(), CommandError> {
-    let Some(stage) = rollout.subclusters.iter().find(|stage| is_unfinished(rollout, stage)) else { return Ok(()) };
+    let Some(stage) = rollout.subclusters.iter().find(|stage| stage.state != RolloutStage::Done) else { return Ok(()) };
     let Rollout { repo, revision, .. } = rollout;
     let at = if stage.subcluster == *repo { String::new() } else { format!(" in {}", stage.subcluster) };
     let why = obstacle(stage).map(|why| format!(": {why}")).unwrap_or_default();
@@ -374,34 +368,26 @@ fn require_ended(rollout: &Rollout) -> Result<(), CommandError> {
 /// Says what keeps a rollout from its end, beside its nodes.
 fn obstacle(stage: &SubclusterRollout) -> Option<String> {
     if stage.state != RolloutStage::Running {
-        return verdict::queue(stage).filter(|_| !stage.blocked).or_else(|| stage.reason.clone());
+        return verdict::queue(stage).or_else(|| stage.reason.clone());
     }
-    let mut awaited = Vec::new();
-    if let Some(left) = stage.hold_left.filter(|left| !left.get().is_zero()) {
-        awaited.push(format!("the end of a hold in {left}"));
-    }
-    // A confirmation holds no earlier ring back.
-    if is_in_last_ring(stage) {
-        awaited.extend(stage.unconfirmed.iter().map(|revision| format!("the confirmation of r{revision}")));
-    }
-    (!awaited.is_empty()).then(|| format!("it waits for {}", awaited.join(" and "))).or_else(|| stage.reason.clone())
+    let left = stage.hold_left.filter(|left| !left.get().is_zero());
+    left.map(|left| format!("it waits for the end of a hold in {left}")).or_else(|| stage.reason.clone())
 }
 
 /// Says what to do about `first`, the first node that is not healthy.
 fn hint(origin: Origin, rollouts: &[Rollout], first: &str, node: &RolloutNode) -> String {
-    let in_rings = rollouts.iter().find(|rollout| rollout.subclusters.iter().any(|stage| stage.rings.len() > 1));
+    let pinned = rollouts.iter().find(|_| node.state == NodeHealth::Pinned);
     let blames_change = node.failure.as_ref().is_some_and(|failure| matches!(failure.cause, FailureCause::Change));
-    match in_rings {
-        _ if origin == Origin::Source && rollouts.iter().all(has_stopped_for_revert) => {
-            "the cluster reverts it; correct it in the source, or deploy it again with --retry".to_owned()
-        }
-        _ if rollouts.iter().all(has_stopped_for_revert) => {
-            let Rollout { repo, revision, .. } = &rollouts[0];
+    match pinned {
+        Some(Rollout { repo, .. }) if origin == Origin::Source => {
             format!(
-                "it is reverted; {} puts the whole change into the working copy again",
-                redo::command(repo, *revision)
+                "`eccfg rollout --repo {repo}` shows what is pinned; correct or revert that in the source, or deploy with --retry"
             )
         }
+        Some(Rollout { repo, .. }) => {
+            format!("`eccfg rollout --repo {repo}` shows what is pinned, and how to end that")
+        }
+        _ if rollouts.iter().all(is_reverted) => "`eccfg log` shows the revert".to_owned(),
         _ if origin == Origin::Cluster
             && node.state == NodeHealth::Silent
             && node.outcome.is_some()
@@ -415,23 +401,13 @@ fn hint(origin: Origin, rollouts: &[Rollout], first: &str, node: &RolloutNode) -
         _ if verdict::needs_decision(node.state, node.failure.as_ref()) && origin == Origin::Cluster => {
             remedy(first, node)
         }
-        Some(Rollout { repo, revision, .. }) => {
-            format!("`eccfg rollout {revision} --repo {repo}` shows whether the cluster reverts it")
-        }
         None if rollouts.iter().any(|rollout| rollout.confirm_within.is_some()) => format!(
-            "`eccfg status --node {first}` shows more; the change is not confirmed, and `eccfg rollout abort` reverts it now"
+            "`eccfg status --node {first}` shows more; the change is not confirmed, and `eccfg rollout abort` rolls it back now"
         ),
-        None if origin == Origin::Source && blames_change => {
-            let retry = if rollouts.iter().any(reverts_on_failure) {
-                "deploy it again with --retry".to_owned()
-            } else {
-                format!("run `eccfg node retry {first}`")
-            };
-            format!(
-                "`eccfg status --node {first}` shows more; correct or revert the change in the source; if the cause is \
-                 on {first}, remove the cause and {retry}"
-            )
-        }
+        None if origin == Origin::Source && blames_change => format!(
+            "`eccfg status --node {first}` shows more; correct or revert the change in the source; if the cause is on \
+             {first}, remove the cause and run `eccfg node retry {first}`"
+        ),
         None => remedy(first, node),
     }
 }
@@ -443,19 +419,8 @@ fn remedy(name: &str, node: &RolloutNode) -> String {
     if verdict::needs_decision(node.state, Some(failure)) { remedy } else { format!("{more}; {remedy}") }
 }
 
-/// Whether the revision is reverted, or is about to be.
-fn has_stopped_for_revert(rollout: &Rollout) -> bool {
-    rollout.subclusters.iter().any(|stage| match stage.state {
-        RolloutStage::Reverted => true,
-        RolloutStage::Stopped => !stage.blocked,
-        RolloutStage::Waiting | RolloutStage::Running | RolloutStage::Paused | RolloutStage::Done => false,
-    })
-}
-
-/// Whether the revision is still in a ring. A client may see a node's failure there before the leader stops the rollout.
-fn reverts_on_failure(rollout: &Rollout) -> bool {
-    let mut with_rings = rollout.subclusters.iter().filter(|stage| !stage.at_once);
-    with_rings.any(|stage| matches!(stage.state, RolloutStage::Running | RolloutStage::Paused))
+fn is_reverted(rollout: &Rollout) -> bool {
+    rollout.subclusters.iter().any(|stage| stage.state == RolloutStage::Reverted)
 }
 
 /// Says which rings have not begun, and which nodes have joined an earlier one.

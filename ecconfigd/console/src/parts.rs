@@ -61,7 +61,7 @@ impl From<NodeHealth> for Tone {
             NodeHealth::Healthy => Self::Good,
             NodeHealth::Pending => Self::Busy,
             NodeHealth::Failed | NodeHealth::Silent => Self::Bad,
-            NodeHealth::Unknown => Self::Warn,
+            NodeHealth::Unknown | NodeHealth::Pinned => Self::Warn,
             NodeHealth::Manual => Self::Plain,
         }
     }

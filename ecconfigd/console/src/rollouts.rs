@@ -167,7 +167,7 @@ impl Page for Rollouts {
                 @for newest in &self.repos { (newest.section(visit)) }
                 @for why in &self.missing { p.empty { (why) } }
             }
-            p.hint { "With " code { ".rollout.toml" } " in a repository, its nodes get each revision in groups, called rings. A revision that fails is reverted." }
+            p.hint { "With " code { ".rollout.toml" } " in a repository, its nodes get each revision in groups, called rings. A service that fails stays at its last good revision." }
         }
     }
 }
@@ -204,7 +204,9 @@ impl Progress {
         }
         // `state` is only about the rings that have begun.
         match subclusters.iter().map(|stage| stage.state).find(|stage| *stage != RolloutStage::Done) {
-            Some(stage @ (RolloutStage::Stopped | RolloutStage::Reverted)) => badge(Tone::Bad, &stage.to_string()),
+            Some(stage @ (RolloutStage::Stopped | RolloutStage::Reverted | RolloutStage::Replaced)) => {
+                badge(Tone::Bad, &stage.to_string())
+            }
             Some(stage) => badge(Tone::Busy, &stage.to_string()),
             None if *state == RolloutState::Running => badge(Tone::Busy, "running"),
             None if confirm_within.is_some() => badge(Tone::Busy, "unconfirmed"),
@@ -231,12 +233,13 @@ impl Progress {
     }
 
     fn subcluster(&self, visit: &Visit, subcluster: &SubclusterRollout) -> Html {
-        let steps = offered_steps(&self.rollout, subcluster);
+        let steps = offered_steps(subcluster);
         html! {
             p {
                 "Subcluster " b { (subcluster.subcluster) } " " (stage_badge(subcluster))
                 @if let Some(reason) = &subcluster.reason { " " (with_code(reason)) }
             }
+            @if let Some(stop) = &subcluster.stop { p.note { (stop.pinned) ". To end that, " (with_code(&stop.remedy())) "." } }
             @if let Some(queue) = ec_wire::verdict::queue(subcluster) { p { "Note: " (queue) "." } }
             @if subcluster.changes.iter().any(|change| *change != self.rollout.revision) {
                 p {
@@ -293,32 +296,25 @@ impl Progress {
 }
 
 /// The steps that apply to a revision in a subcluster, each with the words of its button.
-fn offered_steps(rollout: &Rollout, stage: &SubclusterRollout) -> &'static [(&'static str, &'static str)] {
-    const RESUME: (&str, &str) = ("resume", "Resume…");
-    const ABORT: (&str, &str) = ("abort", "Stop and revert…");
-    let is_paused = rollout.paused.contains(&stage.subcluster);
+fn offered_steps(stage: &SubclusterRollout) -> &'static [(&'static str, &'static str)] {
+    const ABORT: (&str, &str) = ("abort", "Stop and roll back…");
     match stage.state {
-        RolloutStage::Waiting if stage.blocked => &[RESUME],
-        // A pause outlasts its rollout. While that rollout runs, it has the button itself.
-        RolloutStage::Waiting if is_paused && stage.behind.is_none() => &[RESUME],
-        RolloutStage::Done | RolloutStage::Reverted if is_paused && stage.subcluster == rollout.repo => &[RESUME],
         RolloutStage::Running if !stage.at_once => &[("pause", "Pause"), ("promote", "Promote now…"), ABORT],
-        RolloutStage::Paused => &[RESUME, ABORT],
-        RolloutStage::Stopped => &[RESUME],
-        RolloutStage::Waiting | RolloutStage::Running | RolloutStage::Done | RolloutStage::Reverted => &[],
+        RolloutStage::Paused => &[("resume", "Resume…"), ABORT],
+        RolloutStage::Stopped => &[("retry", "Retry…")],
+        _ => &[],
     }
 }
 
 pub(super) fn stage_badge(stage: &SubclusterRollout) -> Html {
     let tone = match stage.state {
-        RolloutStage::Waiting if !stage.blocked => Tone::Plain,
+        RolloutStage::Waiting => Tone::Plain,
         RolloutStage::Running => Tone::Busy,
         RolloutStage::Paused => Tone::Warn,
         RolloutStage::Done => Tone::Good,
-        RolloutStage::Waiting | RolloutStage::Stopped | RolloutStage::Reverted => Tone::Bad,
+        RolloutStage::Stopped | RolloutStage::Reverted | RolloutStage::Replaced => Tone::Bad,
     };
-    let word = if stage.corrected_by.is_some() { "replaced".to_owned() } else { stage.state.to_string() };
-    badge(tone, &word)
+    badge(tone, &stage.state.to_string())
 }
 
 /// The hold of a ring, and for the current ring what is left of it.
@@ -361,17 +357,14 @@ fn buttons(visit: &Visit, rollout: &Rollout, steps: &[(&str, &str)]) -> Html {
 /// What is left of the time for a confirmation, if the commit needs one.
 pub(super) fn confirmation(visit: &Visit, rollout: &Rollout) -> Html {
     html! {
-        @if rollout.confirm_again {
-            p.note { "r" (rollout.revision) " is confirmed for the rings so far. Confirm it again in the next ring, or the cluster reverts it." }
-        }
         @if let Some(left) = rollout.confirm_within {
             div.note {
                 @if rollout.confirm_paused {
-                    p { "A restore has paused the timer for the confirmation of r" (rollout.revision) "." }
+                    p { "A restore or an upgrade has paused the timer for the confirmation of r" (rollout.revision) "." }
                 } @else {
-                    p { "The cluster reverts r" (rollout.revision) " in " b { (countdown(left)) } " unless it is confirmed." }
+                    p { "The nodes roll r" (rollout.revision) " back in " b { (countdown(left)) } " unless it is confirmed." }
                 }
-                @if visit.session.is_some() && rollout.may_confirm { (buttons(visit, rollout, &[("confirm", "Confirm the commit")])) }
+                @if visit.session.is_some() && rollout.may_confirm { (buttons(visit, rollout, &[("confirm", "Confirm the commit"), ("abort", "Roll it back now…")])) }
             }
         }
     }
@@ -415,16 +408,6 @@ mod tests {
             explain(&nodes, &mut newest);
             assert_eq!(newest.failures["n1"], text);
             assert!(newest.state().into_string().contains(word), "{word}");
-        }
-    }
-
-    #[test]
-    fn pause_without_a_rollout_can_be_resumed() {
-        for stage in ["waiting", "done"] {
-            let mut rollout = newest(&json!({ "state": "healthy" }), stage).rollout;
-            assert!(offered_steps(&rollout, &rollout.subclusters[0]).is_empty(), "{stage}");
-            rollout.paused.push("default".into());
-            assert_eq!(offered_steps(&rollout, &rollout.subclusters[0]), [("resume", "Resume…")], "{stage}");
         }
     }
 

@@ -8,21 +8,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use config_plan::gate::GateLimits;
-use ec_wire::changes::{Assignment, ChangesRequest, NodeChanges};
+use ec_wire::changes::{ChangesRequest, NodeChanges};
 use ec_wire::report::Report;
-use ec_wire::{Revert, RevisionSpec, version};
+use ec_wire::{AgentTarget, Revert, RevisionSpec, version};
 use openraft::EntryPayload;
 use repos::{RefName, TreeChange};
 
 use crate::commit::{BatchBuilder, CommitRequest, Decision, RepoChange};
 use crate::entry::{
-    Author, NodeKind, NodeName, NodeRecord, Op, Outcome, Proposal, RepoName, ReportRecord, SnapshotFile, Stop,
+    ActorRecord, Author, NodeKind, NodeName, NodeRecord, Op, Outcome, Proposal, RepoName, ReportRecord, SnapshotFile,
+    Stop,
 };
 use crate::error::{Error, Result};
 use crate::raft::{Entry, log_id};
 use crate::revisions::{Heads, changed_services, node_changes, reverts};
 use crate::rollout::{
-    Baseline, Outages, Work, abort, announce, assignment, confirm, meant, next, observe, pause, record_obstacle, resume,
+    Baseline, Outages, Work, abort, announcement, assignment, confirm, meant, next, observe, pause, promote, resume,
+    retry,
 };
 use crate::state::{State, View};
 use crate::verdict::effects::{Effects, KnownEffects};
@@ -38,19 +40,27 @@ pub struct Leader {
     pub clock_ms: u64,
     /// The nodes whose agents are connected.
     pub heard: BTreeSet<NodeName>,
+    /// The users who could not have made the commits of others.
+    pub limited: BTreeSet<String>,
 }
 
 impl Leader {
     /// A cluster with these repositories, in an empty directory.
     pub fn new(dir: &Path, repos: &[RepoName]) -> Result<Leader> {
+        Self::at_version(dir, repos, version::NEWEST)
+    }
+
+    pub(crate) fn at_version(dir: &Path, repos: &[RepoName], version: u32) -> Result<Leader> {
         let mut leader = Leader {
             state: State::open(dir, 10)?,
             effects: KnownEffects::default(),
             index: 0,
             clock_ms: 0,
             heard: BTreeSet::new(),
+            limited: BTreeSet::new(),
         };
         let mut ops = founding_ops(&BTreeSet::new());
+        ops.retain(|op| !matches!(op, Op::RaiseVersion { version: raised, .. } if *raised > version));
         ops.extend(repos.iter().map(|repo| Op::CreateRepo { repo: repo.clone(), head_ref: RefName::main() }));
         leader.apply(ops, Vec::new())?;
         Ok(leader)
@@ -58,6 +68,20 @@ impl Leader {
 
     pub fn view(&self) -> Arc<View> {
         self.state.view()
+    }
+
+    #[cfg(test)]
+    pub(crate) fn state(&self) -> &State {
+        &self.state
+    }
+
+    /// Commits one file on the newest revision.
+    #[cfg(test)]
+    pub(crate) fn commit_as(&mut self, author: Author, repo: &str, path: &str, text: &str) -> Result<()> {
+        let repo: RepoName = repo.parse().map_err(Error::internal)?;
+        let base = RevisionSpec::Number(self.view().head(&repo).map_or(0, |head| head.revision));
+        let changes = vec![crate::core::tests::put(path, text)];
+        self.request(&CommitRequest::new(author, "Change".into(), [(repo, RepoChange { base, changes })].into()))
     }
 
     pub fn enrol(&mut self, name: NodeName, subcluster: RepoName) -> Result<()> {
@@ -79,7 +103,8 @@ impl Leader {
         let author = Author { user: user.into(), name: user.into(), email: format!("{user}@c") };
         let key = format!("request {}", self.index);
         if let Some(within_ms) = confirm_ms {
-            self.apply(vec![announce(&self.view(), &author, &key, within_ms)], Vec::new())?;
+            let announcement = announcement(&self.view(), &author, &key, within_ms);
+            self.apply(vec![Op::Announce { announcement, is_withdrawn: false }], Vec::new())?;
         }
         let repos = [(repo.clone(), RepoChange { base: RevisionSpec::Number(base), changes })].into();
         self.request(&CommitRequest { idempotency_key: Some(key), ..CommitRequest::new(author, message.into(), repos) })
@@ -89,15 +114,15 @@ impl Leader {
     pub fn confirm(&mut self, user: &str) -> Result<BTreeMap<RepoName, u64>> {
         let view = self.view();
         let Some(found) = meant(&view, user, |_| true)? else { return Ok(BTreeMap::new()) };
-        let (op, confirmed) = confirm(&view, found)?;
+        let (ops, confirmed) = confirm(&self.state, &view, found)?;
         let effects = Effects { state: &self.state, known: &self.effects };
         let stages_of = |repo: &RepoName, revision| crate::rollout::stages(&self.state, &view, repo, revision);
         effects.check_confirmable(&confirmed.revisions, &self.contacts(), stages_of)?;
-        self.apply(vec![op], Vec::new())?;
+        self.apply(ops, Vec::new())?;
         Ok(confirmed.revisions)
     }
 
-    /// Returns the revisions that are going to be reverted.
+    /// Returns the revisions that it pins.
     pub fn abort(
         &mut self,
         user: &str,
@@ -111,30 +136,41 @@ impl Leader {
 
     /// Returns false if no rollout is running.
     pub fn pause(&mut self, user: &str, repo: &RepoName) -> Result<bool> {
-        let ops = pause(&self.view(), repo, user);
+        let ops = pause(&self.state, &self.view(), repo, user);
         let is_running = !ops.is_empty();
         self.apply(ops, Vec::new())?;
         Ok(is_running)
     }
 
     pub fn resume(&mut self, repo: &RepoName) -> Result<()> {
-        self.apply(resume(&self.view(), repo), Vec::new())
+        self.apply(resume(&self.state, &self.view(), repo), Vec::new())
+    }
+
+    pub fn promote(&mut self, repo: &RepoName) -> Result<()> {
+        self.apply(promote(&self.state, &self.view(), repo), Vec::new())
+    }
+
+    pub fn retry(&mut self, repo: &RepoName) -> Result<()> {
+        let (ops, _) = retry(&self.state, &self.view(), repo, None);
+        self.apply(ops, Vec::new())
     }
 
     /// Replaces the stops of a subcluster.
     pub fn set_stops(&mut self, subcluster: &RepoName, stops: Vec<Stop>) -> Result<()> {
-        let expected = self.view().stops.get(subcluster).map_or(0, |record| record.version);
-        self.apply(vec![Op::SetStops { subcluster: subcluster.clone(), expected, stops }], Vec::new())
-    }
-
-    /// Confirms the commits whose timers a restore has paused.
-    pub fn confirm_paused(&mut self) -> Result<()> {
-        loop {
-            let view = self.view();
-            let Some(found) = view.reverts.confirmations.iter().find(|one| one.is_paused()) else { return Ok(()) };
-            let (op, _) = confirm(&view, found)?;
+        while let Some(op) = set_stops(&self.view(), subcluster, &stops) {
             self.apply(vec![op], Vec::new())?;
         }
+        Ok(())
+    }
+
+    /// Confirms all commits that nodes have.
+    pub fn confirm_all(&mut self) -> Result<()> {
+        for found in self.view().rollouts.values().flat_map(|record| record.waiting()) {
+            if let Ok((ops, _)) = confirm(&self.state, &self.view(), found) {
+                self.apply(ops, Vec::new())?;
+            }
+        }
+        Ok(())
     }
 
     /// Returns the replicated state as a snapshot.
@@ -164,7 +200,7 @@ impl Leader {
         self.apply(vec![Op::PutReport(record)], Vec::new())
     }
 
-    pub fn target(&self, node: &NodeName) -> Option<Assignment> {
+    pub fn target(&self, node: &NodeName) -> Option<AgentTarget> {
         let view = self.view();
         assignment(&view, &view.nodes.get(node)?.subcluster, node, self.clock_ms)
     }
@@ -192,18 +228,12 @@ impl Leader {
             let mut observed = observe(&self.state, &view, || self.contacts())?;
             observed.clock_ms = self.clock_ms;
             observed.baselines.clone_from(&baselines);
-            match next(&self.state, &view, &observed)? {
+            match next(&self.state, &view, &observed, &|committer, _| !self.limited.contains(&committer.user))? {
                 None => return Ok(()),
                 Some(Work::Propose(ops)) => self.apply(ops, Vec::new())?,
                 // Its nodes take no commands.
                 Some(Work::Probe(subcluster, _)) => {
                     baselines.insert(subcluster, Baseline::Probed { failed: Outages::new() });
-                }
-                Some(Work::Commit(request)) => {
-                    if let Err(error) = self.request(&request) {
-                        let ops = record_obstacle(&self.state, &view, &request, error.to_string())?;
-                        self.apply(ops, Vec::new())?;
-                    }
                 }
             }
         }
@@ -221,11 +251,15 @@ impl Leader {
         if let Decision::Answered(answer) = builder.commit(request, None) {
             return answer.map(drop);
         }
-        let batch = builder.finish()?;
+        let mut batch = builder.finish()?;
+        // There are no accounts, so the Committer has not named the user.
+        let committer = ActorRecord { user: request.author.user.clone(), ..ActorRecord::default() };
+        let change = batch.ops.iter().position(|op| matches!(op, Op::Change(_))).unwrap_or_default();
+        batch.ops.insert(change, Op::By(committer));
         self.apply(batch.ops, batch.attachments)
     }
 
-    fn apply(&mut self, ops: Vec<Op>, attachments: Vec<bytes::Bytes>) -> Result<()> {
+    pub(crate) fn apply(&mut self, ops: Vec<Op>, attachments: Vec<bytes::Bytes>) -> Result<()> {
         self.index += 1;
         let proposal = Proposal { clock_ms: self.clock_ms, time_ms: self.clock_ms, ops, attachments };
         let entry = Entry { log_id: log_id(1, 1, self.index), payload: EntryPayload::Normal(proposal.encode()) };
@@ -235,6 +269,20 @@ impl Leader {
             None => Ok(()),
         }
     }
+}
+
+/// Returns the next operation that gives a subcluster these stops. One without rollouts gets an empty record first.
+pub(crate) fn set_stops(view: &View, subcluster: &RepoName, stops: &[Stop]) -> Option<Op> {
+    let mut record = view.rollouts.get(subcluster).map(|record| record.as_ref().clone()).unwrap_or_default();
+    if record.stops == stops {
+        return None;
+    }
+    let expected = record.version;
+    if expected > 0 {
+        record.stops = stops.to_vec();
+    }
+    let stable = view.targets[subcluster].record.repos.clone();
+    Some(Op::SetRollouts { subcluster: subcluster.clone(), expected, record: Some(Box::new(record)), stable })
 }
 
 /// Returns the operations with which the first entry of a simulated cluster begins: its name, and the raises to the newest

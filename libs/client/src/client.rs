@@ -10,12 +10,11 @@ use ec_daemon::client::{ApiClient, Call, EventStream, Method, Payload, Reply, St
 use ec_wire::diagnosis::{ClusterFinding, Silence, SilenceRequest};
 use ec_wire::hand_work::{HandWork, HandWorkQuery};
 use ec_wire::maintenance::MaintenanceLock;
-use ec_wire::redo::OwnRevert;
 use ec_wire::runs::{OfferedCommand, RunRequest, RunStarted};
 use ec_wire::source::{DeployRequest, DeploymentPreview, SourceRequest, SourceStatus};
 use ec_wire::timeline::Timeline;
 use ec_wire::units::HumanDuration;
-use ec_wire::{AbortRequest, Aborted, CommitResponse, ConfirmedCommit, Revert, RolloutSummary, Stop};
+use ec_wire::{AbortRequest, Aborted, CommitResponse, RetryRequest, Revert, RolloutSummary, Stop};
 use ec_wire::{
     AccountPermissions, AuditEntry, AuditResult, BackupRequest, ClientError, ClusterInfo, CommandInfo, CommandRequest,
     CommitDetail, ConfirmRequest, ConfirmResponse, CopyRepo, CreateRepo, Diff, EffectiveDocument, GroupInfo,
@@ -331,7 +330,7 @@ impl ConfigClient {
     /// Commits to one or several repositories atomically. After a lost answer, or from a busy server, the
     /// request is repeated with the same idempotency key: it is committed once, and its revision is known.
     ///
-    /// With `confirm`, the cluster reverts the commit unless it is confirmed within that time.
+    /// With `confirm`, the cluster pins the commit unless it is confirmed within that time.
     /// With the reason of an `emergency`, repositories with a source accept the commit, too.
     pub async fn commit_with(
         &self,
@@ -480,12 +479,6 @@ impl ConfigClient {
         self.client.get_json(&extent.path(repo, revision)).await
     }
 
-    /// The caller's revisions that the cluster has reverted since the caller's last commit, as of a revision.
-    pub async fn own_reverts(&self, repo: &str, upto: Option<u64>) -> Result<Vec<OwnRevert>, ClientError> {
-        let query = upto.map(|upto| format!("?upto={upto}")).unwrap_or_default();
-        self.client.get_json(&format!("/api/v1/repos/{}/own-reverts{query}", escape(repo))).await
-    }
-
     /// How far the newest 100 revisions after the first number, up to the second, have come. The newest is first.
     pub async fn rollouts(&self, repo: &str, after: u64, upto: u64) -> Result<Vec<RolloutSummary>, ClientError> {
         self.client.get_json(&format!("/api/v1/repos/{}/rollouts?after={after}&upto={upto}", escape(repo))).await
@@ -498,23 +491,28 @@ impl ConfigClient {
         self.client.send(Call::post(&path).json(&RolloutRequest { action })?).await.map(drop)
     }
 
-    /// Confirms a commit that would be reverted otherwise.
+    /// Confirms a commit that would be pinned otherwise.
     pub async fn confirm(&self, repo: &str, revision: Option<u64>) -> Result<ConfirmResponse, ClientError> {
         let path = format!("/api/v1/repos/{}/confirm", escape(repo));
         self.client.send(Call::post(&path).json(&ConfirmRequest { revision })?).await?.json().await
     }
 
-    /// Confirms the user's own commit in whichever repository, or else the only one that waits.
-    pub async fn confirm_own(&self) -> Result<ConfirmedCommit, ClientError> {
+    /// Confirms the user's own commit in whichever repository.
+    pub async fn confirm_own(&self) -> Result<ConfirmResponse, ClientError> {
         self.client.send(Call::post("/api/v1/confirm")).await?.json().await
     }
 
-    /// Has the cluster revert a revision that is not final, or the one that the user means.
+    /// Pins a revision that is not final, or the one that the user means.
     pub async fn abort(&self, repo: &str, revision: Option<u64>) -> Result<Aborted, ClientError> {
         self.client.post_json(&format!("/api/v1/repos/{}/abort", escape(repo)), &AbortRequest { revision }).await
     }
 
-    /// Ends the holds of the running rollouts that bring a revert.
+    /// Has the next rollout take the stops of a repository along, or only that of a service.
+    pub async fn retry_rollout(&self, repo: &str, service: Option<String>) -> Result<Aborted, ClientError> {
+        self.client.post_json(&format!("/api/v1/repos/{}/retry", escape(repo)), &RetryRequest { service }).await
+    }
+
+    /// Ends the holds of the running rollouts that bring a revision.
     pub async fn skip_holds(&self, repo: &str, revision: u64) -> Result<(), ClientError> {
         let path = format!("/api/v1/repos/{}/rollouts/{revision}/skip-holds", escape(repo));
         self.client.send(Call::post(&path)).await.map(drop)
@@ -525,7 +523,7 @@ impl ConfigClient {
         self.client.get_json(&format!("/api/v1/repos/{}/reverts?after={after}&upto={upto}", escape(repo))).await
     }
 
-    /// What the cluster has reverted since a user's commit last reached all nodes.
+    /// The stops of a subcluster, or those that hold a revision of `global` back.
     pub async fn stops(&self, repo: &str) -> Result<Vec<Stop>, ClientError> {
         self.client.get_json(&format!("/api/v1/repos/{}/stops", escape(repo))).await
     }

@@ -4,21 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{AgentTarget, Head};
+use crate::Head;
 
 /// Stands for the working copy and the daemons' documents among services. No service has a space in its name.
 pub const WORKING_COPY: &str = "working copy";
-
-/// A target with all that its agent has to know.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Assignment {
-    #[serde(flatten)]
-    pub timed: AgentTarget,
-    /// The services that keep their revisions if these are later than the target's. A rollout has brought them, and has
-    /// stopped for other services. The next rollout judges them again.
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub staying: BTreeSet<String>,
-}
 
 /// Whether revisions include all of `other`, and more.
 pub fn is_later(heads: &BTreeMap<String, Head>, other: &BTreeMap<String, Head>) -> bool {

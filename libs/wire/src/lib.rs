@@ -23,7 +23,6 @@ pub mod node_specs;
 pub mod panics;
 pub mod pools;
 pub mod proxy;
-pub mod redo;
 pub mod report;
 pub mod runs;
 pub mod served_addresses;

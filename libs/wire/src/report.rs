@@ -124,7 +124,7 @@ pub struct HeldService {
 }
 
 impl HeldService {
-    /// Whether it has not failed, and [stays](crate::changes::Assignment::staying) at later revisions than `others` run.
+    /// Whether it has not failed, and stays at later revisions than `others` run.
     pub fn stays(&self, others: &BTreeMap<String, Head>) -> bool {
         self.failure.is_none() && self.behind.is_none() && is_later(&self.runs, others)
     }

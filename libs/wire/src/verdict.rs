@@ -90,6 +90,7 @@ pub fn lines(rollout: &Rollout) -> Vec<String> {
     for stage in &rollout.subclusters {
         let SubclusterRollout { subcluster, state, .. } = stage;
         lines.extend(stage.reason.as_ref().map(|reason| format!("in {subcluster} it is {state}: {reason}")));
+        lines.extend(stage.stop.as_ref().map(|stop| format!("{}; {}", stop.pinned, stop.remedy())));
         lines.extend(to_come(stage).filter(|_| tally.unhealthy.is_empty()));
     }
     lines.extend(queue_notes(repo, *revision, &rollout.subclusters));
@@ -247,7 +248,7 @@ pub fn queue_notes(repo: &str, revision: u64, stages: &[SubclusterRollout]) -> V
 /// Names both ways out of the queue of a subcluster.
 pub fn ways_out(subcluster: &str) -> String {
     format!(
-        "if it cannot wait, end the hold with `eccfg rollout promote --repo {subcluster}`, or revert what is ahead with \
+        "if it cannot wait, end the hold with `eccfg rollout promote --repo {subcluster}`, or stop what is ahead with \
          `eccfg rollout abort --repo {subcluster}`"
     )
 }

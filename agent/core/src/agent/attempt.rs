@@ -22,7 +22,7 @@ use crate::halt::unless_halted;
 use crate::machine::Context;
 use crate::pursuit::{Next, Pursuit};
 use crate::refusal::{blame, failed_step};
-use crate::returns::{self, Return};
+use crate::returns::Return;
 use crate::ties::Split;
 use crate::{Entry, Failure, Followed, Goal, Halt, Pins, Refusal, Reverted, Setback, Situation, steps};
 
@@ -284,12 +284,7 @@ impl<'a> Attempt<'a> {
     pub(super) fn needs_update(&self, goal: &Goal) -> bool {
         let record = &self.cx.ledger.record;
         let accepted = record.accepted();
-        let desired = self.cx.ledger.desired(goal, self.followed());
-        // With the same revisions and a new serial, the servers take a service back that has stayed so far.
-        let is_untried = record.report.as_ref().is_none_or(|report| report.serial < goal.serial);
-        if is_untried && accepted.staying().any(|name| !desired.held.contains_key(name)) {
-            return true;
-        }
+        let desired = goal.revisions();
         if let Some(rejected) = record.rejection_of(goal) {
             // An operator who moves the working copy to a rejected target asks for another try.
             return self.cx.seen.tree == *goal.tree() && rejected.left_at != *goal.tree();
@@ -324,13 +319,7 @@ impl<'a> Attempt<'a> {
                 self.settle(Settled::Rejected).await?;
             }
             Next::GoBack(entry, failure) => {
-                let desired = self.cx.ledger.desired(&goal, self.followed());
-                if desired.is_whole() {
-                    self.begin_return(*entry, failure, Some(goal));
-                } else {
-                    let rest = returns::sparing(&entry, &self.cx.ledger.accepted(), &desired);
-                    self.begin_partial_return(*entry, &rest, failure, goal);
-                }
+                self.begin_return(*entry, failure, Some(goal));
                 self.pursuit().note_return();
             }
             Next::Reject(refusal) => {

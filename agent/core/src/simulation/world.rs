@@ -196,7 +196,7 @@ impl World {
         let is_same = last.as_ref().is_some_and(|last| *last.target.unpinned() == repos && last.target.pins == pins);
         let serial = last.map_or(0, |last| last.target.serial) + u64::from(!is_same);
         let target = Target::new(serial, repos, pins);
-        self.newest = Some(Followed { target, timers, staying: BTreeSet::new(), received: self.now.instant });
+        self.newest = Some(Followed { target, timers, received: self.now.instant });
     }
 
     /// The node accepts a change, and then has to take it back by itself: after its deadline, or during its hold.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::super::model::require;
 use super::stories::RINGS;
-use super::{Checked, Promise, USERS, World, repo};
+use super::{Checked, Promise, USERS, World};
 
 /// The default `timeout` of a ring.
 const TIMEOUT_MS: u64 = 600_000;
@@ -40,14 +40,14 @@ impl World {
                     self.put(USERS[number % 2], name, &format!("v{number}"), false);
                 }
                 3 => self.edit(edited),
-                4..6 if rebooted.insert((node, self.rollout().map(|rollout| rollout.target.serial))) => {
+                4..6 if rebooted.insert((node, self.rollout().map(|running| running.to))) => {
                     let away_ms = self.random.u64(1..TIMEOUT_MS);
                     self.reboot(node, away_ms)?;
                 }
                 _ => self.pass(40_000),
             }
             self.settle()?;
-            require(self.reverts().is_empty(), Promise::Good, || self.reverts().join("\n"))?;
+            require(self.stops().is_empty(), Promise::Good, || format!("{:?}", self.stops()))?;
         }
         self.finish()
     }
@@ -67,7 +67,7 @@ impl World {
             self.expect(1, "b/x", None, Promise::Deadly)?;
             self.pass(TIMEOUT_MS / 2);
         }
-        require(self.reverts().len() == 1, Promise::Deadly, || format!("the reverts are {:?}", self.reverts()))
+        require(self.stops().len() == 1, Promise::Deadly, || format!("the stops are {:?}", self.stops()))
     }
 
     /// No service reads a list of cidr, so no node is affected by it.
@@ -76,7 +76,7 @@ impl World {
         self.deliver(0)?;
         self.switch(0);
         self.lead()?;
-        require(self.reverts().len() == 1, Promise::Deadly, || self.story.join("\n"))
+        require(self.stops().len() == 1, Promise::Deadly, || self.story.join("\n"))
     }
 
     pub(in crate::simulation) fn correct_twice(&mut self) -> Checked {
@@ -124,11 +124,5 @@ impl World {
         self.restart(index);
         self.report(index)?;
         self.deliver(index)
-    }
-
-    /// The messages of the cluster's reverts.
-    fn reverts(&self) -> Vec<String> {
-        let records = (1..=self.head(0)).filter_map(|revision| self.leader.revision(&repo(0), revision).unwrap());
-        records.map(|record| record.message).filter(|message| message.contains(ec_wire::REVERTS_TRAILER)).collect()
     }
 }

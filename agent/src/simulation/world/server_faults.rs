@@ -54,7 +54,7 @@ impl World {
         (0..self.nodes.len()).try_for_each(|node| self.act(node, None))?;
 
         self.tell(format!("{user} continues what the restore has paused"));
-        self.leader.confirm_paused().unwrap();
+        self.leader.confirm_all().unwrap();
         self.resume();
         Ok(())
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use config_plan::rollback::{DOCUMENT, Documents, Rollback};
 use ec_wire::report::Probation;
 use ec_wire::{ChangeStatus, DiffEntry, ReportState, ServiceHealth};
-use ecconfigd_replica::entry::{Head, Phase, RepoName, Stop};
+use ecconfigd_replica::entry::{Cause, Head, RepoName, Stop};
 
 use super::super::model::{Commit, require};
 use super::super::node::services_toml;
@@ -114,6 +114,7 @@ impl World {
             Promise::Meant => {
                 self.put(alice, "a/y", "risky", true);
                 self.put(bob, "b/x", "risky too", true);
+                self.deliver(0)?;
                 self.confirm(alice)?;
             }
             Promise::Adopt => self.adopt(alice, 0)?,
@@ -178,7 +179,12 @@ impl World {
     /// Replaces all stops by one that pins a service of the first node, or by none.
     fn pin(&mut self, service: &str, heads: Option<BTreeMap<RepoName, Head>>) {
         let node = self.nodes[0].name.parse().unwrap();
-        let stop = heads.map(|heads| Stop { pins: [(node, [(service.to_owned(), heads)].into())].into() });
+        let stop = heads.map(|heads| {
+            let mut stop = Stop::new(Cause::Upgrade, [(repo(0), 1)].into());
+            stop.pins.hold(service, &node, &heads);
+            stop.pins.known.insert(node);
+            stop
+        });
         self.leader.set_stops(&repo(0), Vec::from_iter(stop)).unwrap();
     }
 
@@ -210,6 +216,7 @@ impl World {
         world.deliver(0)?;
         let stable = world.leader.view().target_heads(&repo(0));
         world.put(USERS[0], "b/x", "untried", true);
+        world.lead()?;
         world.pin("b", Some(stable));
         world.deliver(0)?;
         let answer = world.leader.confirm(USERS[0]).map_err(|error| error.to_string());
@@ -240,11 +247,10 @@ impl World {
         require(report.failed_service().as_deref() == Some("b"), Promise::Shown, || format!("{report:?}"))
     }
 
-    /// The rollout that brings a staying service again changes nothing on the canary, and still watches that service.
+    /// A revert restarts the rollout. That changes nothing in the other service of the canary, which is still watched.
     pub(in crate::simulation) fn break_what_stays() -> Checked {
         let mut world = World::new(RINGS, 3, None);
         let (_, page) = world.share_the_canary()?;
-        // The canary never sees the target of the stop.
         world.undo(USERS[1], page)?;
         world.deliver(0)?;
         world.fail_probes_of("b")?;
@@ -275,8 +281,8 @@ impl World {
         world.deliver(0)?;
         world.switch(1);
         world.lead()?;
-        let ring = world.rollout().unwrap().rings.remove(0).nodes;
-        require(ring.len() == 3, Promise::AffectedNode, || format!("the first ring has {ring:?}"))?;
+        let ring = world.rollout().unwrap().rollout.rings.remove(0).nodes;
+        require(ring.len() == 2, Promise::AffectedNode, || format!("the first ring has {ring:?}"))?;
         world.finish()
     }
 
@@ -296,16 +302,13 @@ impl World {
         world.finish()
     }
 
-    /// All nodes are off until the first ring's timeout.
-    pub(in crate::simulation) fn lose_the_first_ring() -> Checked {
+    /// All nodes are off when a change is committed.
+    pub(in crate::simulation) fn lose_all_nodes() -> Checked {
         let mut world = World::new(RINGS, 2, None);
         (0..2).for_each(|node| world.switch(node));
         world.put(USERS[0], "b/x", "new", false);
         world.lead()?;
-        world.pass(700_000);
-        world.lead()?;
-        let phase = world.rollout().map(|rollout| rollout.phase);
-        require(matches!(phase, Some(Phase::Paused { .. })), Promise::Bystander, || format!("it is {phase:?}"))?;
+        require(world.rollout().is_none() && world.stops().is_empty(), Promise::Bystander, || world.story.join("\n"))?;
         world.finish()?;
         world.expect(1, "b/x", Some("new"), Promise::Bystander)
     }
@@ -329,7 +332,7 @@ impl World {
     /// Stores a report that says that a node has fetched its target, which it has never received.
     fn feign_fetch(&mut self, index: usize) {
         let node = &self.nodes[index];
-        let target = self.leader.target(&node.name.parse().unwrap()).unwrap().timed.target;
+        let target = self.leader.target(&node.name.parse().unwrap()).unwrap().target;
         let mut report = node.report().unwrap();
         report.runs = std::mem::replace(&mut report.progress.repos, target.repos);
         report.progress.serial = target.serial;
@@ -339,7 +342,7 @@ impl World {
 
     /// The canary of a ring without a hold has accepted a change, and has not probed it yet.
     fn leave_a_probe_open(&mut self) -> Checked {
-        self.commit_file(USERS[0], 0, ".rollout.toml", "partial = true\n[[ring]]\nnodes = [\"w0\"]\n");
+        self.commit_file(USERS[0], 0, ".rollout.toml", "[[ring]]\nnodes = [\"w0\"]\n");
         self.finish()?;
         self.put(USERS[0], "b/x", "deadly", false);
         self.lead()?;
@@ -353,7 +356,7 @@ impl World {
         }
         self.store(0, report);
         self.leader.lead().unwrap();
-        let active = self.rollout().map(|rollout| rollout.active());
+        let active = self.rollout().map(|running| running.rollout.active);
         require(active == Some(1), Promise::Probed, || format!("{active:?} rings have begun"))
     }
 

@@ -1,6 +1,6 @@
 //! Teams whose commits share a rollout, and the operator who pauses it.
 
-use super::super::model::{REPOS, at, revisions};
+use super::super::model::{REPOS, at};
 use super::super::rings::Paused;
 use super::{Checked, Promise, USERS, World, repo};
 
@@ -40,14 +40,16 @@ impl World {
     }
 
     pub(super) fn pause(&mut self) {
-        let Some(rollout) = self.rollout() else { return };
+        if self.rollout().is_none() {
+            return;
+        }
         assert!(self.leader.pause("admin", &repo(0)).unwrap(), "a running rollout can be paused");
         if self.broken == Some(Promise::Pause) {
             self.leader.resume(&repo(0)).unwrap();
         }
-        let target = |name: &str| at(&self.leader.target(&name.parse().unwrap()).unwrap().timed.target.repos);
+        let target = |name: &str| at(&self.leader.target(&name.parse().unwrap()).unwrap().target.repos);
         let targets = self.nodes.iter().map(|node| target(&node.name)).collect();
-        self.paused = Some(Paused { usual: revisions(&rollout)[0], targets });
+        self.paused = Some(Paused { targets });
         self.tell("admin pauses".to_owned());
     }
 
@@ -60,6 +62,6 @@ impl World {
     pub(super) fn check_pause(&self, index: usize) -> Checked {
         let Some(paused) = &self.paused else { return Ok(()) };
         let assignment = self.leader.target(&self.nodes[index].name.parse().unwrap()).unwrap();
-        paused.check(&self.leader, index, at(&assignment.timed.target.repos))
+        paused.check(index, at(&assignment.target.repos))
     }
 }

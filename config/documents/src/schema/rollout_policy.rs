@@ -17,13 +17,14 @@ use ec_wire::units::HumanDuration;
 pub const FILE: &str = ".rollout.toml";
 
 /// A node that takes longer counts as failed.
-const DEFAULT_TIMEOUT: HumanDuration = HumanDuration::from_secs(600);
+pub const DEFAULT_TIMEOUT: HumanDuration = HumanDuration::from_secs(600);
 /// Each ring is part of every record of a rollout.
 const MAX_RINGS: usize = 100;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct RawPolicy {
+    /// It has no effect. Old commits have it.
     partial: Option<bool>,
     ring: Option<Vec<RawRing>>,
 }
@@ -46,8 +47,6 @@ struct RawRing {
 pub struct RolloutPolicy {
     /// Empty only if the file has nothing but `partial`.
     pub rings: Vec<Ring>,
-    /// Whether services are updated and reverted one by one. Absent: the default of the repository.
-    pub partial: Option<bool>,
 }
 
 /// Nodes that get a revision together.
@@ -132,7 +131,7 @@ impl RolloutPolicy {
             }
             rings.push(ring);
         }
-        mistakes.into_result(Self { rings, partial })
+        mistakes.into_result(Self { rings })
     }
 }
 

@@ -67,14 +67,14 @@ pub struct Args {
     /// deployment; also applies to --after
     #[arg(long)]
     allow_absent: bool,
-    /// Deploy files again even though the cluster has reverted them
+    /// Also roll out again what is pinned, like `eccfg rollout retry`
     #[arg(long)]
     retry: bool,
     /// Deploy even if direct commits are dropped, a first deployment deletes files, the commit is older than the
     /// deployed one, or the tree looks like the wrong one
     #[arg(long)]
     force: bool,
-    /// Have the cluster revert the deployment unless `eccfg confirm` follows within this time
+    /// Roll the deployment back unless `eccfg confirm` follows within this time
     #[arg(long, value_name = "DURATION", conflicts_with = "dry_run")]
     confirm: Option<HumanDuration>,
     /// Time out after this long [default: 1d]
@@ -192,6 +192,13 @@ async fn deploy(
     uploads.remove(client).await;
     let answer = answer?;
     announce(args, checkout, &answer, cx)?;
+    if args.retry {
+        match client.retry_rollout(repo, None).await {
+            // Nothing is pinned, or the deployment has taken it along.
+            Err(error) if error.status() == Some(409) => {}
+            answer => drop(answer?),
+        }
+    }
 
     let revision = RevisionSpec::Number(answer.revision);
     let until = Until::new(true, args.timeout, Extent { whole: true, ..Extent::default() });
@@ -257,8 +264,8 @@ fn without_absent(args: &Args, mut rollout: Rollout, absent: &[String], cx: &mut
     (!rollout.nodes.is_empty()).then_some(rollout)
 }
 
-/// Returns the unconfirmed deployments that a revision contains. An earlier job may have left some, and their revert would
-/// take this deployment along.
+/// Returns the unconfirmed deployments that a revision contains. An earlier job may have left some, and their stop would
+/// pin this deployment too.
 fn to_confirm(status: &SourceStatus, revision: u64) -> Vec<u64> {
     let is_contained = |waiting: &&UnconfirmedRevision| !waiting.direct && waiting.revision <= revision;
     status.unconfirmed.iter().filter(is_contained).map(|waiting| waiting.revision).collect()

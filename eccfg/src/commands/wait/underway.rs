@@ -1,11 +1,11 @@
 //! The earlier commits that are still on their way when `eccfg wait` begins without a revision.
 //!
-//! Its user waits for all that is committed. The newest revision can become healthy although the cluster has reverted an
-//! earlier one meanwhile.
+//! Its user waits for all that is committed. The newest revision can become healthy although an earlier one is
+//! pinned or reverted meanwhile.
 
 use std::collections::BTreeSet;
 
-use ec_wire::{RolloutStage, RolloutSummary, SubclusterRollout};
+use ec_wire::{RolloutStage, RolloutSummary};
 
 use crate::client::ConfigClient;
 use crate::error::CommandError;
@@ -38,16 +38,6 @@ impl Underway {
         Ok(Self { repo: repo.to_owned(), revisions })
     }
 
-    /// Returns the newest of them that a pause holds back. A later revert can be in effect before it.
-    pub(super) async fn paused(&self, client: &ConfigClient, paused: &[String]) -> Result<Option<u64>, CommandError> {
-        let Some(&upto) = self.revisions.last().filter(|_| !paused.is_empty()) else { return Ok(None) };
-        let is_held = |stage: &SubclusterRollout| {
-            paused.contains(&stage.subcluster) && matches!(stage.state, RolloutStage::Waiting | RolloutStage::Paused)
-        };
-        let page = client.rollouts(&self.repo, 0, upto).await?;
-        Ok(page.iter().find(|summary| summary.subclusters.iter().any(is_held)).map(|summary| summary.revision))
-    }
-
     /// Fails if the nodes do not get one of them any more, and names each.
     pub(super) async fn require_kept(&self, client: &ConfigClient) -> Result<(), CommandError> {
         let repo = &self.repo;
@@ -66,9 +56,7 @@ impl Underway {
         Err(CommandError::Unhealthy {
             message: format!("the nodes do not get all commits of {repo} that were on their way"),
             nodes: lines,
-            hint: format!(
-                "`eccfg rollout REV --repo {repo}` shows more, and `eccfg redo REV --repo {repo}` brings a change back"
-            ),
+            hint: format!("`eccfg rollout REV --repo {repo}` shows more"),
         })
     }
 }
@@ -83,13 +71,14 @@ fn is_done(summary: &RolloutSummary) -> bool {
 }
 
 fn is_underway(summary: &RolloutSummary) -> bool {
-    loss(summary).is_none() && (summary.unconfirmed || !is_done(summary))
+    loss(summary).is_none()
+        && (summary.unconfirmed || summary.subclusters.iter().any(|stage| stage.state.is_underway()))
 }
 
 /// Says why the nodes do not get a revision. `None` if they do.
 fn loss(summary: &RolloutSummary) -> Option<String> {
-    // A correction has what its author wants in place of the revision.
-    let mut stages = summary.subclusters.iter().filter(|stage| stage.corrected_by.is_none());
+    // A correction has what its author wants in place of a replaced revision.
+    let mut stages = summary.subclusters.iter();
     let stage = stages.find(|stage| matches!(stage.state, RolloutStage::Stopped | RolloutStage::Reverted))?;
     let why = stage.reason.as_deref().map(|why| format!(": {}", one_line(why))).unwrap_or_default();
     Some(format!("r{} is {}{why}", summary.revision, stage.state))

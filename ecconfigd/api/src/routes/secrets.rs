@@ -76,7 +76,7 @@ async fn store(
     ("version" = String, Path, description = "The version"),
 ), responses(
     (status = 204, description = "Destroyed"),
-    (status = 409, description = "`main`, a target or a pending revert uses it", body = Problem,
+    (status = 409, description = "`main`, a target or a pin uses it", body = Problem,
         content_type = "application/problem+json"),
 ))]
 async fn destroy(

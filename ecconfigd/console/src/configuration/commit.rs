@@ -159,7 +159,7 @@ fn nodes(rollout: &Rollout) -> Html {
     let to_come =
         stages.iter().flat_map(|stage| &stage.rings).filter(|ring| !ring.reached).flat_map(|ring| &ring.nodes);
     let all = rollout.nodes.len() + to_come.filter(|name| !rollout.nodes.contains_key(*name)).count();
-    let is_reverted = stages.iter().any(|stage| stage.state == RolloutStage::Reverted);
+    let is_reverted = stages.iter().any(|stage| matches!(stage.state, RolloutStage::Reverted | RolloutStage::Replaced));
     others.retain(|(_, node)| !is_reverted || node.failure.is_some());
     html! {
         section aria-labelledby="nodes" {

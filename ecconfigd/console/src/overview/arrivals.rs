@@ -68,13 +68,13 @@ async fn summaries_of(visit: &Visit, repo: &str, commits: &[(String, LogEntry)])
 }
 
 pub(crate) fn is_reverted(summary: &RolloutSummary) -> bool {
-    summary.subclusters.iter().any(|stage| stage.state == RolloutStage::Reverted)
+    summary.subclusters.iter().any(|stage| matches!(stage.state, RolloutStage::Reverted | RolloutStage::Replaced))
 }
 
 /// Such as `on 2 of 3, 1 failed`.
 pub(crate) fn arrival_words(counts: Option<&NodeCounts>) -> String {
     let Some(counts) = counts else { return "hidden".to_owned() };
-    let NodeCounts { healthy, failed, blocked, nodes, .. } = *counts;
+    let NodeCounts { healthy, failed, pinned, blocked, nodes, .. } = *counts;
     let mut words = match nodes {
         0 => "no agents".to_owned(),
         1 if healthy == 1 => "on 1 of 1".to_owned(),
@@ -83,6 +83,9 @@ pub(crate) fn arrival_words(counts: Option<&NodeCounts>) -> String {
     };
     if failed > 0 {
         words.push_str(&format!(", {failed} failed"));
+    }
+    if pinned > 0 {
+        words.push_str(&format!(", {pinned} pinned"));
     }
     if blocked > 0 {
         words.push_str(&format!(", {blocked} blocked by {}", counts.blocked_by.join(" and ")));
@@ -145,8 +148,15 @@ mod tests {
     fn counts_are_put_into_words() {
         let all = NodeCounts { nodes: 3, healthy: 3, ..NodeCounts::default() };
         assert_eq!(arrival_words(Some(&all)), "on all 3");
-        let some = NodeCounts { nodes: 4, healthy: 1, failed: 1, blocked: 2, blocked_by: vec!["r4 of default".into()] };
-        assert_eq!(arrival_words(Some(&some)), "on 1 of 4, 1 failed, 2 blocked by r4 of default");
+        let some = NodeCounts {
+            nodes: 5,
+            pinned: 1,
+            healthy: 1,
+            failed: 1,
+            blocked: 2,
+            blocked_by: vec!["r4 of default".into()],
+        };
+        assert_eq!(arrival_words(Some(&some)), "on 1 of 5, 1 failed, 1 pinned, 2 blocked by r4 of default");
         assert_eq!(arrival_words(None), "hidden");
     }
 }

@@ -34,7 +34,7 @@ const RULES: &[Rule] = &[
     Rule { causes: &[&codes::NODE_SILENT], effects: &[&codes::SERVER_DOWN], relation: Relation::SameNode },
     Rule { causes: DEAD_MACHINE, effects: MISSED_PEERS, relation: Relation::AboutNode },
     Rule { causes: &[&codes::DISK_FULL], effects: FULL_DISK, relation: Relation::SameNode },
-    Rule { causes: &[&codes::CHANGE_REVERTED], effects: &[&codes::UPDATE_FAILED], relation: Relation::SameSubject },
+    Rule { causes: &[&codes::ROLLOUT_STOPPED], effects: &[&codes::UPDATE_FAILED], relation: Relation::SameSubject },
     Rule {
         causes: &[&codes::CIDR_NODE_SILENT],
         effects: &[&codes::BLOCKS_UNDELIVERED, &codes::COUNTS_UNDELIVERED],

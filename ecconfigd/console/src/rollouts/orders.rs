@@ -1,10 +1,11 @@
-//! Pauses, resumes, promotes, aborts and confirms. The steps that change nodes ask first.
+//! Pauses, resumes, promotes, aborts, retries and confirms. The steps that change nodes ask first.
 
 use std::collections::BTreeSet;
 
 use axum::response::{IntoResponse as _, Redirect, Response};
+use ec_wire::name_lists::with_commas;
 use ec_wire::{
-    AbortRequest, ConfirmRequest, NodeInfo, Rollout, RolloutAction, RolloutRequest, RolloutRing, RolloutStage,
+    AbortRequest, ConfirmRequest, NodeInfo, RetryRequest, Rollout, RolloutAction, RolloutRequest, RolloutRing, Stop,
     SubclusterRollout,
 };
 use ecconfigd_api::extract::Path;
@@ -15,7 +16,7 @@ use http::Method;
 use super::{Progress, progress};
 use crate::parts::{repo_address, subject};
 use crate::question::Question;
-use crate::submission::Submission;
+use crate::submission::{Fields, Submission};
 use crate::visit::Visit;
 
 const BACK: &str = "/rollouts";
@@ -31,6 +32,7 @@ pub(crate) async fn change(
             visit.send(Method::POST, &format!("/api/v1/repos/{repo}/confirm"), &ConfirmRequest { revision }).await?;
             return Ok(Redirect::to(BACK).into_response());
         }
+        "retry" => return retry(&visit, &repo, revision, &fields).await,
         "pause" => RolloutAction::Pause,
         "resume" => RolloutAction::Resume,
         "abort" => RolloutAction::Abort,
@@ -57,10 +59,27 @@ pub(crate) async fn change(
     Ok(Redirect::to(BACK).into_response())
 }
 
+async fn retry(visit: &Visit, repo: &RepoName, revision: Option<u64>, fields: &Fields) -> Result<Response, ApiError> {
+    let stops: Vec<Stop> = visit.get(&format!("/api/v1/repos/{repo}/stops")).await?;
+    let mut effects = Vec::new();
+    for Stop { subcluster, commits, reason, .. } in &stops {
+        let commits = with_commas(&commits.iter().map(ToString::to_string).collect::<Vec<_>>());
+        effects.push(format!(
+            "In the subcluster {subcluster}, the rings get {commits} again. That has stopped before: {reason}"
+        ));
+    }
+    let difference = revision.map(|revision| repo_address(repo.as_str(), &format!("commit/{revision}")));
+    let question = Question { action: "Retry the rollout".to_owned(), effects, nodes: Vec::new(), difference };
+    if let Some(asking) = question.unless_agreed(visit, fields, BACK) {
+        return Ok(asking);
+    }
+    visit.send(Method::POST, &format!("/api/v1/repos/{repo}/retry"), &RetryRequest::default()).await?;
+    Ok(Redirect::to(BACK).into_response())
+}
+
 async fn question(visit: &Visit, shown: &Progress, action: RolloutAction) -> Result<Question, ApiError> {
     let rollout @ Rollout { repo, revision, .. } = &shown.rollout;
-    let ends_pause = action == RolloutAction::Resume && !rollout.paused.is_empty();
-    if !ends_pause && rollout.confirm_within.is_none() && open_stages(rollout).next().is_none() {
+    if rollout.confirm_within.is_none() && open_stages(rollout).next().is_none() {
         return Err(ApiError::new(Code::NotPossible, format!("the rollout of r{revision} of {repo} has ended")));
     }
     let name = match &shown.commit {
@@ -74,7 +93,7 @@ async fn question(visit: &Visit, shown: &Progress, action: RolloutAction) -> Res
     let all: Vec<NodeInfo> = visit.get("/api/v1/nodes").await?;
     let mut question = match action {
         RolloutAction::Promote => promoting(rollout, &name),
-        _ => resuming(rollout, &name, &all),
+        _ => resuming(rollout, &name),
     };
     // One rollout may bring several revisions.
     let targets = all.iter().filter(|node| question.nodes.contains(&node.name)).filter_map(|node| node.target.as_ref());
@@ -84,11 +103,7 @@ async fn question(visit: &Visit, shown: &Progress, action: RolloutAction) -> Res
 }
 
 fn open_stages(rollout: &Rollout) -> impl Iterator<Item = &SubclusterRollout> {
-    rollout.subclusters.iter().filter(|stage| is_open(stage))
-}
-
-fn is_open(stage: &SubclusterRollout) -> bool {
-    !matches!(stage.state, RolloutStage::Done | RolloutStage::Reverted)
+    rollout.subclusters.iter().filter(|stage| stage.state.is_underway())
 }
 
 fn rings_to_come(stage: &SubclusterRollout) -> impl Iterator<Item = &RolloutRing> {
@@ -118,11 +133,13 @@ fn aborting(rollout: &Rollout, name: &str) -> Question {
         _ => (format!("r{revision}"), name.to_owned(), format!("commit/{revision}")),
     };
     let effects = vec![
-        format!("The cluster reverts {name} with a new commit. No further node gets the change."),
+        format!(
+            "The services that {name} changes are pinned, until you revert or retry it. No further node gets the change."
+        ),
         "The nodes that have the change restore their previous files, and reload the services concerned.".to_owned(),
     ];
     let difference = Some(repo_address(repo, &difference));
-    Question { action: format!("Revert {numbers}"), effects, nodes: nodes.keys().cloned().collect(), difference }
+    Question { action: format!("Roll back {numbers}"), effects, nodes: nodes.keys().cloned().collect(), difference }
 }
 
 fn promoting(rollout: &Rollout, name: &str) -> Question {
@@ -134,7 +151,7 @@ fn promoting(rollout: &Rollout, name: &str) -> Question {
         effects.push(match next {
             Some(ring) => format!("In the subcluster {}, the ring `{}` gets {name}.", stage.subcluster, ring.name),
             None => format!(
-                "In the subcluster {}, the rollout ends. A later failure no longer reverts {name}.",
+                "In the subcluster {}, the rollout ends. A later failure no longer rolls {name} back.",
                 stage.subcluster
             ),
         });
@@ -142,28 +159,15 @@ fn promoting(rollout: &Rollout, name: &str) -> Question {
     Question { action: format!("Promote r{}", rollout.revision), effects, nodes, difference: None }
 }
 
-fn resuming(rollout: &Rollout, name: &str, all: &[NodeInfo]) -> Question {
+fn resuming(rollout: &Rollout, name: &str) -> Question {
     let mut effects = Vec::new();
     let mut nodes = Vec::new();
-    for stage in &rollout.subclusters {
-        let subcluster = &stage.subcluster;
-        let all_nodes = all.iter().filter(|node| node.subcluster == *subcluster).map(|node| node.name.clone());
-        if stage.blocked || stage.state == RolloutStage::Stopped {
-            effects.push(format!(
-                "In the subcluster {subcluster}, the cluster gives up its revert. All nodes get the newest revision, \
-                 which contains the failed change unless a commit has corrected it."
-            ));
-            nodes.extend(all_nodes);
-        } else if stage.state != RolloutStage::Paused && rollout.paused.contains(subcluster) {
-            effects.push(format!(
-                "In the subcluster {subcluster}, the pause ends. Commits that wait go through the rings."
-            ));
-            nodes.extend(all_nodes);
-        } else if is_open(stage) {
-            effects
-                .push(format!("In the subcluster {subcluster}, the remaining rings get {name}, one after the other."));
-            nodes.extend(rings_to_come(stage).flat_map(|ring| ring.nodes.clone()));
-        }
+    for stage in open_stages(rollout) {
+        effects.push(format!(
+            "In the subcluster {}, the remaining rings get {name}, one after the other.",
+            stage.subcluster
+        ));
+        nodes.extend(rings_to_come(stage).flat_map(|ring| ring.nodes.clone()));
     }
     Question { action: format!("Resume the rollout of r{}", rollout.revision), effects, nodes, difference: None }
 }

@@ -2,7 +2,7 @@
 //!
 //! `control` belongs to paths, so one commit may have changes with it and without it. The changes without it must
 //! make no difference to the tree that has the others. That must also hold in the states that the cluster can reach
-//! by itself: its revert could otherwise activate a variable that was unused when it was committed.
+//! by itself: a pin could otherwise activate a variable that was unused when it was committed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
@@ -19,7 +19,6 @@ use repos::{Change, Oid, Reader};
 
 use super::build::BatchBuilder;
 use super::gate_check::Proposed;
-use super::reachable::{ALL_COMBINED, Scratch, combinations};
 use super::verdict::Recorder;
 use crate::entry::RepoName;
 use crate::error::{Error, Result};
@@ -102,41 +101,27 @@ impl Authority<'_> {
         Ok(())
     }
 
-    /// Refuses a change that would need `control` once revisions that are not final yet are reverted.
-    pub(super) fn check_reverted(&self, deadline: Instant) -> Result<()> {
-        let (builder, client) = (self.builder, &self.builder.client);
+    /// Refuses a change that would need `control` on a node that runs an earlier revision of the other repository. A pin holds
+    /// only one repository back, and follows the newest revision of the other.
+    pub(super) fn check_pinned(&self, deadline: Instant) -> Result<()> {
+        let global = RepoName::global();
         for subcluster in self.subclusters() {
-            let is_final = builder.view.rollouts.is_empty() && builder.view.reverts.is_empty();
-            if is_final || self.paths(subcluster, |repo, change| !client.controls(repo, change)).is_empty() {
-                continue;
-            }
-            let scratch = |repo: &RepoName| Scratch::new(builder, subcluster, repo, self.proposed.get(repo));
-            let mut repos = [scratch(subcluster)?, scratch(&RepoName::global())?];
-            let Some(sets) = combinations(&repos) else {
-                return Err(Error::Forbidden(format!(
-                    "{} needs the permission control while more than {ALL_COMBINED} revisions await confirmation; \
-                     confirm them, or wait until they expire",
-                    client.user()
-                )));
-            };
-            for reverted in sets {
-                let Some(own) = repos[0].without(&reverted)? else { continue };
-                let Some(global) = repos[1].without(&reverted)? else { continue };
-                let changed = [repos[0].difference(own)?, repos[1].difference(global)?].concat().into_iter().collect();
-                let [before, after] = [0, 1].map(|side| {
-                    let trees = [(&repos[0], own[side]), (&repos[1], global[side])];
-                    trees.map(|(scratch, tree)| self.tree(&scratch.repo, &scratch.draft, tree, self.data_limit()))
-                });
-                if let Some(effect) =
-                    self.effect(subcluster, [&mounted(&before), &mounted(&after)], &changed, deadline)?
-                {
-                    let names: Vec<String> =
-                        reverted.iter().map(|(repo, number)| format!("r{number} of {repo}")).collect();
-                    return Err(self.refusal(
-                        subcluster,
-                        &effect,
-                        &format!("after a revert of {}, ", names.join(" and ")),
-                    ));
+            for (side, other) in [subcluster, &global].into_iter().enumerate() {
+                let changed =
+                    self.paths(subcluster, |repo, change| repo != other && !self.builder.client.controls(repo, change));
+                let Some(repo) = self.builder.view.repos.get(other).filter(|_| !changed.is_empty()) else { continue };
+                let live = self.builder.view.live_heads(subcluster, other).into_values();
+                for head in live.filter(|head| *head != repo.record.head) {
+                    let mut before = self.both(subcluster, |repo| repo.before, self.data_limit())?;
+                    let mut after = self.both(subcluster, |repo| repo.tree, self.data_limit())?;
+                    for files in [&mut before[side], &mut after[side]] {
+                        *files = Box::new(LazyFiles::new(repo.store.clone(), head.commit));
+                    }
+                    let without = Overlay::new(mounted(&after), mounted(&before), changed.iter().map(String::as_str));
+                    if let Some(effect) = self.effect(subcluster, [&without, &mounted(&after)], &changed, deadline)? {
+                        let when = format!("on nodes that run r{} of {other}, ", head.revision);
+                        return Err(self.refusal(subcluster, &effect, &when));
+                    }
                 }
             }
         }

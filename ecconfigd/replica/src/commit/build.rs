@@ -27,7 +27,7 @@ use crate::entry::{
 };
 use crate::error::{Error, Result};
 use crate::state::{State, View};
-use crate::{cluster_toml, merge, revisions, rollout};
+use crate::{cluster_toml, merge, rollout};
 
 /// A repository to create, with the files of its first commit.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -177,15 +177,6 @@ impl BatchBuilder {
         if let Purpose::Deployment(deployment) = &request.purpose {
             return self.deploy(request, deployment, key, verdict);
         }
-        // Commits may have overtaken a revert since the leader judged it. After a conflict, the leader decides again.
-        if request.author.is_cluster() && revisions::is_revert(&request.message) {
-            if self.pending.values().any(|pending| !pending.tips.is_empty()) {
-                return Ok(Decision::Deferred);
-            }
-            if rollout::activates(&self.state, &self.view, &request.message)? {
-                return Err(Error::Conflict { paths: Vec::new() });
-            }
-        }
         // Build the commits to all repositories before accepting any: the request is atomic. Conflicts are
         // collected, so that the client gets all of them at once.
         let mut candidates = BTreeMap::new();
@@ -203,7 +194,6 @@ impl BatchBuilder {
         let mut commits = BTreeMap::new();
         for (name, candidate) in candidates.iter().filter(|(_, candidate)| !candidate.changes.is_empty()) {
             self.check_writer(name, &request.author, &request.purpose, &candidate.changes)?;
-            rollout::check_unconfirmed(&self.state, &self.view, &request.author, name, &candidate.changes)?;
             commits.insert(name.clone(), candidate.head.commit);
         }
         let Some(notes) = self.ask_gate(&candidates, false, verdict)? else { return Ok(Decision::Stale) };
@@ -477,7 +467,8 @@ impl BatchBuilder {
         if let Some(key) = &key {
             self.keys.insert((key.user.clone(), key.key.clone()));
         }
-        self.sealed |= !policies.is_empty() || key.as_ref().is_some_and(|key| rollout::is_announced(&self.view, key));
+        self.sealed |= !policies.is_empty()
+            || key.as_ref().is_some_and(|key| self.view.announcement(&key.user, &key.key).is_some());
         let set = ChangeSet { updates, unchanged, idempotency: key };
         let addresses = self.address_record(&set, None);
         let decision = self.push_change(set);

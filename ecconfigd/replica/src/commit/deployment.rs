@@ -15,7 +15,6 @@ use crate::actor::Actor;
 use crate::entry::{Author, DeploymentRecord, IdempotencyKey, Op, RepoName, SourceChange};
 use crate::error::{Error, Result};
 use crate::request::{Deployment, Purpose};
-use crate::rollout;
 use crate::source::{self, Case, Judgement, KEPT_ANCESTORS, Standing};
 
 /// A deployment that has been built, and that the gate has not seen.
@@ -69,10 +68,6 @@ impl BatchBuilder {
         }
         let (repo, change) = only_part(request)?;
         self.check_writer(repo, &request.author, &request.purpose, &[])?;
-        // The revert was decided without this deployment, and takes only a moment.
-        if rollout::untried(&self.view).is_some_and(|revert| revert.ranges.contains_key(repo)) {
-            return Err(Error::NotDone(format!("the cluster is reverting a commit of {repo}")));
-        }
 
         let Prepared { standing, candidate, message, judgement } =
             self.prepare(repo, change, &request.author, deployment)?;
@@ -83,7 +78,6 @@ impl BatchBuilder {
         if !objections.is_empty() {
             return Err(Error::Refused { mistakes: objections });
         }
-        rollout::check_unconfirmed(&self.state, &self.view, &request.author, repo, &candidate.changes)?;
         let is_commit = !candidate.changes.is_empty();
         let record = self.deployment_record(&standing, deployment, &candidate);
         let candidates = BTreeMap::from([(repo.clone(), candidate)]);

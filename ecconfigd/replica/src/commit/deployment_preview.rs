@@ -19,7 +19,7 @@ use crate::entry::{ActorRecord, Author, RepoName};
 use crate::error::{Error, Result};
 use crate::request::{Deployment, Purpose};
 use crate::state::State;
-use crate::{revisions, rollout, source};
+use crate::{revisions, source};
 
 const INCLUDES_GLOBAL: &str = "the commit also changes global, and this preview assumes that global is deployed first";
 
@@ -106,7 +106,7 @@ impl BatchBuilder {
         tried.notes.extend(self.ask_gate(&candidates, false, None)?.unwrap_or_default());
         tried.trees = self.take_trees(repo, [present, deployed], is_revert);
         tried.global_trees = global_change.and_then(|trees| self.take_trees(&RepoName::global(), trees, false));
-        rollout::check_unconfirmed(&self.state, &self.view, &request.author, repo, &tried.changes)
+        Ok(())
     }
 
     /// Whether nodes would get the candidate as a revert.

@@ -18,7 +18,6 @@ use super::types::CommitRequest;
 use crate::actor::Actor;
 use crate::entry::{NodeName, RepoName};
 use crate::error::{Error, Result};
-use crate::rollout;
 use crate::state::State;
 use crate::tree_files::{LazyFiles, TreeFiles};
 
@@ -61,8 +60,7 @@ pub(crate) fn dry_run(
     {
         return refusal(name, error, result);
     }
-    let unlocked = rollout::check_unconfirmed(&builder.state, &builder.view, &request.author, name, &candidate.changes);
-    match unlocked.and_then(|()| builder.ask_gate(&[(name.clone(), candidate)].into(), false, None)) {
+    match builder.ask_gate(&[(name.clone(), candidate)].into(), false, None) {
         Ok(notes) => Ok((DryRun { notes: notes.unwrap_or_default(), ..result }, None)),
         Err(error) => refusal(name, error, result),
     }

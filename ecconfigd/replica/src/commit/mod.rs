@@ -26,7 +26,6 @@ mod proposer;
 mod push;
 mod pushed_keys;
 mod queue;
-mod reachable;
 mod secrets;
 #[cfg(test)]
 mod tests;

@@ -152,7 +152,7 @@ impl BatchBuilder {
         (decision, Some(validated.outcome))
     }
 
-    /// The key of a push that needs a confirmation: with it, applying the entry starts the time.
+    /// The key of a push that needs a confirmation: with it, applying the entry records that.
     fn announced_key(&self, request: &PushRequest, updates: &[RefUpdate]) -> Option<IdempotencyKey> {
         let main = self.main_of(&request.repo);
         let commit = updates.iter().find(|update| update.name == main)?.new;
@@ -162,7 +162,7 @@ impl BatchBuilder {
             key: rollout::key_of_push(&request.repo, commit),
             fingerprint: [0; 16],
         };
-        rollout::is_announced(&self.view, &key).then_some(key)
+        self.view.announcement(&key.user, &key.key).is_some().then_some(key)
     }
 
     /// Validates every command. With `atomic`, one refused command refuses all.
@@ -364,13 +364,6 @@ impl BatchBuilder {
             access_refusal(self.check_writer(&request.repo, &request.author, &Purpose::Direct, &changes))?
         {
             return Ok(Err(refused));
-        }
-        match rollout::check_unconfirmed(&self.state, &self.view, &request.author, &request.repo, &changes) {
-            Err(Error::Refused { mistakes }) => {
-                let lines = mistakes.iter().map(ToString::to_string).collect();
-                return Ok(Err(Refused { reason: "another commit is not confirmed yet".into(), lines }));
-            }
-            checked => checked?,
         }
         let policy = rollout::begin_policy(&self.view, &request.repo, &changes);
         self.after_push = policy.into_iter().chain(self.vetting(&request.repo, update.new, &changes)).collect();

@@ -172,7 +172,7 @@ impl BatchBuilder {
         if report.is_pass() {
             let deadline = Instant::now() + self.limits.render_time;
             authority.check_effect(deadline)?;
-            authority.check_reverted(deadline)?;
+            authority.check_pinned(deadline)?;
         }
         let mut reads = reads.0.into_inner();
         if let Some(former) = former {

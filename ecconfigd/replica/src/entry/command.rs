@@ -20,11 +20,11 @@ use ec_wire::version;
 use repos::{Oid, RefName};
 use serde::{Deserialize, Serialize};
 
+use super::before_pins::{AffectedNodesRecord, CarriedRecord, RevertsRecord, RolloutRecord};
 use super::{
-    AccountRecord, ActorRecord, AffectedNodesRecord, AlertChanges, AuditEvent, AuthorityChange, CertificateRecord,
-    CommandRecord, DiagnosisChange, GrantRecord, Head, JoinTokenChange, MemberRecord, NodeName, NodeRecord,
-    NodeTokenRecord, RepoName, ReportRecord, RevertsRecord, RolloutRecord, SecretChange, TargetRecord, TokenRecord,
-    TrustChange, UserRecord,
+    AccountRecord, ActorRecord, AlertChanges, AuditEvent, AuthorityChange, CertificateRecord, CommandRecord,
+    DiagnosisChange, GrantRecord, Head, JoinTokenChange, MemberRecord, NodeName, NodeRecord, NodeTokenRecord, RepoName,
+    ReportRecord, SecretChange, TargetRecord, TokenRecord, TrustChange, UserRecord,
 };
 
 /// An encoded [`Proposal`]. Cloning is cheap.
@@ -179,8 +179,7 @@ pub enum Op {
     Alerts(AlertChanges),
     /// Records a command that is about to be sent to nodes. Idempotent.
     RecordCommand(CommandRecord),
-    /// Replaces a subcluster's rollouts. Without a record they end, and all nodes follow the heads again, which
-    /// `target` must have. Refused if something has changed since the leader decided.
+    /// Up to version 6: replaces a subcluster's rollouts.
     SetRollout {
         subcluster: RepoName,
         /// The version of the present record; 0 without one.
@@ -189,7 +188,7 @@ pub enum Op {
         /// The new target of the nodes that no rollout has reached, if it changes.
         target: Option<TargetRecord>,
     },
-    /// Replaces the reverts and confirmations of the cluster. Refused if they have changed meanwhile.
+    /// Up to version 6: replaces the reverts and confirmations of the cluster.
     SetReverts {
         expected: u64,
         record: RevertsRecord,
@@ -245,8 +244,7 @@ pub enum Op {
         node: NodeName,
         has_schedule: bool,
     },
-    /// Replaces the affected nodes of a subcluster's rollout. It belongs to an [`Op::SetRollout`] of the same entry,
-    /// and is refused with it.
+    /// Up to version 6: replaces the affected nodes of a subcluster's rollout.
     #[serde(rename = "SetWitnesses")]
     SetAffectedNodes {
         subcluster: RepoName,
@@ -298,11 +296,11 @@ pub enum Op {
         user: String,
         is_auditor: bool,
     },
-    /// Replaces what outlasts the rollouts of a subcluster. The whole entry is refused if that has changed meanwhile.
+    /// Up to version 6: replaces what outlasts the rollouts of a subcluster.
     SetCarried {
         subcluster: RepoName,
         expected: u64,
-        record: Box<super::CarriedRecord>,
+        record: Box<CarriedRecord>,
     },
     /// Changes a mapping, or stores a login through the OpenID provider.
     People(super::PeopleChange),
@@ -320,13 +318,25 @@ pub enum Op {
     },
     /// Creates an invitation, or sets a password with one.
     Invitation(super::InvitationChange),
-    /// Replaces the stops of a subcluster. The whole entry is refused if they have changed meanwhile.
-    ///
-    /// It renumbers the targets, and so has to come after a `SetRollout` of its entry.
-    SetStops {
+    /// Replaces the rollouts and the stable revisions of a subcluster. The whole entry is refused if the record has changed
+    /// meanwhile.
+    SetRollouts {
         subcluster: RepoName,
+        /// The version of the present record; 0 without one.
         expected: u64,
-        stops: Vec<super::Stop>,
+        /// Without one, all nodes follow the heads again, which have to be `stable`.
+        record: Option<Box<super::RolloutsRecord>>,
+        stable: super::Heads,
+    },
+    /// Records what became of a revision that has failed in a subcluster.
+    PutReplacement {
+        subcluster: RepoName,
+        record: super::Replacement,
+    },
+    /// Says that a commit will need a confirmation, or that it has not happened.
+    Announce {
+        announcement: super::Announcement,
+        is_withdrawn: bool,
     },
 }
 
@@ -336,7 +346,7 @@ impl Op {
         match self {
             // Its entry is what older servers refuse, with a message that names the version.
             Op::RaiseVersion { version, .. } => *version,
-            Op::SetStops { .. } => 7,
+            Op::SetRollouts { .. } | Op::PutReplacement { .. } | Op::Announce { .. } => 7,
             Op::Invitation(_) | Op::Diagnosis(DiagnosisChange::Timeline { .. }) => 6,
             Op::People(_)
             | Op::Pool(_)

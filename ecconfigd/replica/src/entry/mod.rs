@@ -8,6 +8,7 @@ mod accounts;
 mod alert;
 mod authority;
 mod backup;
+pub mod before_pins;
 mod command;
 mod delegation;
 mod diagnosis;
@@ -18,15 +19,15 @@ mod model;
 mod moment;
 mod names;
 mod paths;
-mod paused;
 mod people;
 mod pools;
 mod rebuild;
-mod rollout;
+mod rollouts;
 mod secrets;
 mod snapshot;
 mod source;
 mod stops;
+mod subjects;
 mod trust;
 pub(crate) mod versions;
 
@@ -59,13 +60,12 @@ pub use paths::{BadPattern, PathSet};
 pub use people::{Claim, MakerRecord, MappingRecord, PeopleChange, PersonRecord, ProviderLogin};
 pub use pools::{PoolChange, PoolMemberRecord, PoolRecord, PoolTerms, PoolToken};
 pub use rebuild::RebuildRecord;
-pub use rollout::{
-    AffectedNodesRecord, CarriedRecord, ConfirmationRecord, CorrectionRecord, JoinedRing, Obstacle, Phase,
-    RevertRecord, RevertsRecord, RingRecord, Rollout, RolloutRecord, StayingRecord,
-};
+pub use rollouts::{Announcement, Change, Confirmation, Deadline, Lead, Replacement, Ring, Rollout, RolloutsRecord};
 pub use secrets::{SecretChange, SecretId, SecretRecord};
 pub use snapshot::SnapshotFile;
 pub use source::{DeploymentDetails, DeploymentRecord, SourceChange, SourceRecord};
-pub use stops::{Stop, StopsRecord};
+pub use stops::{Cause, FailedNode, Pins, Returning, Revisions, Stop};
+pub(crate) use stops::{oldest, pins_on};
+pub use subjects::Subjects;
 pub(crate) use trust::MAX_CERTIFICATES;
 pub use trust::{AddressAuthor, AddressRecord, EnrolmentRecord, TrustChange};

@@ -27,3 +27,5 @@ pub const TOKEN_CREATORS: u32 = 6;
 pub const VERDICTS: u32 = 6;
 /// The record of the way back from an upgrade.
 pub const WAY_BACK: u32 = 7;
+/// Stops in place of reverts by the cluster.
+pub const PINS: u32 = 7;

@@ -37,8 +37,8 @@ impl Epochs<'_> {
         replicated.propose_simple(actor, Op::BeginEpoch { after, renumbers: false }, "epoch", "").await?;
         let view = replicated.view();
         let revisions = view.repos.iter().map(|(name, repo)| (name.to_string(), repo.record.head.revision)).collect();
-        let rollouts = view.rollouts.iter().filter_map(|(name, record)| record.pending(name));
-        Ok(NewEpoch { epoch: view.epoch(), revisions, paused: rollouts.chain(view.reverts.pending()).collect() })
+        let paused = view.rollouts.iter().flat_map(|(name, record)| record.pending(name)).collect();
+        Ok(NewEpoch { epoch: view.epoch(), revisions, paused })
     }
 
     /// Whether the cluster remembers a target that it has given to a node.
@@ -84,7 +84,7 @@ impl Epochs<'_> {
         let view = self.core.view();
         let waits_again = |repo: &RepoName| {
             let mut confirmed = followed.confirmed.get(repo.as_str()).into_iter().flatten();
-            confirmed.any(|revision| waiting_in(&view, repo, *revision).is_some())
+            confirmed.any(|revision| waiting_in(&view, repo, *revision).is_some_and(|waiting| !waiting.was_withheld))
         };
         let has_forgotten = !lost.is_empty() || heads.keys().any(waits_again);
         let is_same_epoch = epoch::of_serial(followed.serial) == epoch::of_serial(present);

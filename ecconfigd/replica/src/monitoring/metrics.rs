@@ -92,9 +92,7 @@ impl Collector for CoreCollector {
         let rollouts = crate::rollout::Figures::of(&self.core.view());
         let (running, stopped) = (ConstGauge::new(rollouts.running), ConstGauge::new(rollouts.stopped));
         put(out, "ecconfigd_rollouts_running", "Subclusters with a running rollout", &running)?;
-        put(out, "ecconfigd_rollouts_stopped", "Subclusters whose newest rollout was stopped", &stopped)?;
-        let blocked = ConstGauge::new(rollouts.blocked_reverts);
-        put(out, "ecconfigd_reverts_blocked", "Reverts that conflict and wait for an operator", &blocked)?;
+        put(out, "ecconfigd_rollouts_stopped", "Subclusters in which services are pinned", &stopped)?;
         let hash = ConstGauge::new(hash_number(&group.state_hash));
         put(
             out,

@@ -151,7 +151,7 @@ impl Sources<'_> {
             self.add_absence(repo, revision, &judged, &mut status)?;
         }
 
-        if judged.is_empty() || newest.was_healthy || may_be_reverted(&view, repo) {
+        if judged.is_empty() || newest.was_healthy || is_unconfirmed(&view, repo) {
             return Ok(Examined { status, new_health: None });
         }
         let new_health = self.new_health(repo, newest.number, &status)?;
@@ -205,8 +205,7 @@ fn edited_files(agent: &NodeEvidence, repo: &RepoName) -> Vec<String> {
     files
 }
 
-/// Whether a revert of the repository is due, or a commit waits for its confirmation.
-fn may_be_reverted(view: &View, repo: &RepoName) -> bool {
-    view.reverts.reverts.iter().any(|revert| revert.ranges.contains_key(repo))
-        || view.reverts.confirmations.iter().any(|waiting| waiting.revisions.contains_key(repo))
+/// Whether a commit of the repository waits for its confirmation.
+fn is_unconfirmed(view: &View, repo: &RepoName) -> bool {
+    view.unconfirmed_revisions(repo).next().is_some()
 }

@@ -1,10 +1,10 @@
 //! Which commit changes which services of a node.
 //!
-//! Partial updates, partial reverts and blame all start from this list. All of it blocks.
+//! Partial updates and rollouts start from this list. All of it blocks.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use config_documents::{DocumentKind, Files};
+use config_documents::DocumentKind;
 use config_plan::{Change, Impact, NodeSpec};
 use ec_wire::Revert;
 use ec_wire::changes::{ChangesRequest, CommitEffect, CommitPart, NodeChanges, UndoneSpan};
@@ -13,7 +13,7 @@ use repos::Oid;
 use super::history::{is_by_cluster, reverted_by};
 use super::trees::{self, Heads, heads_of};
 use super::undoing::{self, has_all_paths};
-use crate::entry::{Head, NodeName, NodeRecord, Phase, RepoName, RevisionRecord};
+use crate::entry::{Head, NodeName, NodeRecord, RepoName, RevisionRecord};
 use crate::error::{Error, Result};
 use crate::state::{State, View};
 
@@ -28,21 +28,11 @@ pub(crate) fn node_changes(
     request: &ChangesRequest,
     compare: impl Fn(&Heads, &Heads) -> Result<BTreeSet<String>>,
 ) -> Result<NodeChanges> {
-    let Some(targets) = view.targets_of(&node.subcluster) else { return Ok(NodeChanges::default()) };
-    let partial = is_partial(state, view, &node.subcluster, &targets.of(&node.name).record.repos)?;
     let commits = match (heads_of(node, &request.from), heads_of(node, &request.to)) {
         (Some(from), Some(to)) => commit_effects(state, view, &from, &to, compare)?,
         _ => None,
     };
-    Ok(NodeChanges { partial, commits })
-}
-
-/// Whether the services of a subcluster are updated and reverted one by one at these revisions.
-pub(crate) fn is_partial(state: &State, view: &View, subcluster: &RepoName, heads: &Heads) -> Result<bool> {
-    match trees::policy_file_at(view, subcluster, heads)?.and_then(|policy| policy.partial) {
-        Some(chosen) => Ok(chosen),
-        None => Ok(!state.keeps_services_together(subcluster)?),
-    }
+    Ok(NodeChanges { partial: true, commits })
 }
 
 /// Returns the services whose plans differ on a node between two targets.
@@ -64,36 +54,6 @@ pub(crate) fn impacts(view: &View, nodes: &[&NodeRecord], from: &Heads, to: &Hea
     // Without a `cluster.toml` that can be read, no node has a plan.
     let Ok(change) = Change::new(&before, &after, &paths) else { return Ok(vec![Impact::default(); nodes.len()]) };
     nodes.iter().map(|node| change.impact_on(&view.spec(node)).map_err(Error::internal)).collect()
-}
-
-/// Like [`changed_services`], for several nodes. A reader of the working copy changes with it, so the working copy is named too.
-pub(crate) fn changed_with_working_copy(
-    view: &View,
-    subcluster: &RepoName,
-    nodes: &[&NodeRecord],
-    from: &Heads,
-    to: &Heads,
-) -> Result<BTreeMap<NodeName, BTreeSet<String>>> {
-    let paths = trees::changed_paths(view, from, to)?;
-    let before = trees::files(view, subcluster, from)?;
-    let after = trees::files(view, subcluster, to)?;
-    on_nodes(view, nodes, &before, &after, &paths)
-}
-
-/// The same for two trees that differ at these paths.
-pub(crate) fn on_nodes(
-    view: &View,
-    nodes: &[&NodeRecord],
-    before: &dyn Files,
-    after: &dyn Files,
-    paths: &BTreeSet<String>,
-) -> Result<BTreeMap<NodeName, BTreeSet<String>>> {
-    let mut by_node = BTreeMap::new();
-    let Ok(change) = Change::new(before, after, paths) else { return Ok(by_node) };
-    for node in nodes {
-        by_node.insert(node.name.clone(), change.services_and_tree_on(&view.spec(node)).map_err(Error::internal)?);
-    }
-    Ok(by_node)
 }
 
 /// Lists the commits after `from` up to `to`, oldest first. `compare` returns the services that differ between two
@@ -121,11 +81,6 @@ pub(crate) struct Commit {
 }
 
 impl Commit {
-    /// Whether it is a revert of listed commits, or such a revert has undone it.
-    pub(crate) fn is_cancelled(&self) -> bool {
-        self.parts.iter().all(|part| part.undone.is_some())
-    }
-
     pub(crate) fn revisions(&self) -> impl Iterator<Item = (RepoName, u64)> {
         let moved = self.after.iter().filter(|(repo, head)| self.before.get(*repo) != Some(*head));
         moved.map(|(repo, head)| (repo.clone(), head.revision))
@@ -223,30 +178,6 @@ pub(crate) fn undone_spans(
         spans.extend(undone.into_iter().chain([revert]).map(|one| (one.revision, span)));
     }
     Ok(spans)
-}
-
-/// Returns the oldest revision that a revert undoes, if both wait behind a pause. No target has that revision, so the revert
-/// needs no rollout. Blocks.
-pub(crate) fn undone_during_pause(
-    state: &State,
-    view: &View,
-    subcluster: &RepoName,
-    repo: &RepoName,
-    revert: u64,
-) -> Result<Option<u64>> {
-    let furthest = match view.rollouts.get(subcluster).and_then(|record| record.running()) {
-        Some(rollout) if matches!(rollout.phase, Phase::Paused { .. }) => Some(&rollout.target),
-        Some(_) => None,
-        None => view.carried_pause(subcluster).and(view.targets.get(subcluster)).map(|usual| &usual.record),
-    };
-    let head = furthest.and_then(|target| target.repos.get(repo));
-    let Some(head) = head.filter(|head| head.revision < revert) else { return Ok(None) };
-    // A deployment stands for its whole tree, of which other changes may still wait.
-    if state.newest_deployment(repo)?.is_some() {
-        return Ok(None);
-    }
-    let spans = undone_spans(state, view, &state.revisions(repo, head.revision + 1, revert)?)?;
-    Ok(spans.get(&revert).map(|span| span.first))
 }
 
 /// Whether a service or a daemon on some node uses what differs between two targets, or may do so. It ends

@@ -1,24 +1,18 @@
 //! Which revisions of a repository are changes that people have made, and that still count.
 //!
-//! Commits of the cluster itself need no rollout: entries of nodes, and reverts. A revert says in its message
-//! which revisions it reverts, so that every leader knows what is done, also after a crash between the commit
-//! and the record.
+//! Up to cluster version 6, the cluster committed reverts. Their messages say which revisions they revert, and stay in the
+//! history for good.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
+use ec_wire::REVERTS_TRAILER;
 use ec_wire::released_texts::RevertReason;
-use ec_wire::{REVERTS_TRAILER, Stop};
 
 use crate::entry::{Author, RepoName, RevisionRecord};
 use crate::state::{State, StateError, View};
 
 /// A revert is looked for in so many revisions after a change.
 const SEARCHED: u64 = 1000;
-
-/// Whether the cluster has reverted a revision because its confirmation expired.
-pub fn was_unconfirmed(stop: &Stop) -> bool {
-    matches!(RevertReason::of(&stop.reason), RevertReason::Unconfirmed { .. })
-}
 
 /// Revisions of a repository, the last one included.
 #[derive(Debug, Clone, PartialEq, Eq, derive_more::Display)]
@@ -46,73 +40,14 @@ pub(crate) fn is_by_cluster(view: &View, record: &RevisionRecord) -> bool {
     record.author == Author::of_cluster(&view.cluster).to_string()
 }
 
-/// Whether a revision is a person's change that no commit up to `upto` has reverted.
-pub(crate) fn counts_at(
-    state: &State,
-    view: &View,
-    repo: &RepoName,
-    revision: u64,
-    upto: u64,
-) -> Result<bool, StateError> {
-    let records = state.revisions(repo, revision, upto)?;
-    let mut by_cluster = records.iter().filter(|record| is_by_cluster(view, record));
-    Ok(!by_cluster
-        .any(|record| record.revision == revision || reverted_by(record).is_some_and(|range| range.contains(revision))))
-}
-
 /// What a commit of the cluster reverts in its own repository, if anything.
 pub(crate) fn reverted_by(record: &RevisionRecord) -> Option<Reverted> {
     record.message.lines().filter_map(Reverted::parse).find(|reverted| reverted.repo == record.repo)
 }
 
-/// Whether the cluster's commit with this message is a revert.
-pub(crate) fn is_revert(message: &str) -> bool {
-    !reverted_ranges(message).is_empty()
-}
-
-/// What the cluster's commit with this message reverts, by repository.
-pub(crate) fn reverted_ranges(message: &str) -> BTreeMap<RepoName, (u64, u64)> {
-    message.lines().filter_map(Reverted::parse).map(|range| (range.repo, (range.after, range.upto))).collect()
-}
-
 /// The revision after which a commit of the cluster reverts changes, if it is a revert.
 pub(crate) fn reverted_after(record: &RevisionRecord) -> Option<u64> {
     reverted_by(record).map(|reverted| reverted.after)
-}
-
-/// The revisions that the cluster has reverted since a person's commit last reached all nodes, oldest first. Blocks.
-pub(crate) fn stops(state: &State, view: &View, repo: &RepoName) -> Result<Vec<Stop>, StateError> {
-    let newest = view.head(repo).map_or(0, |head| head.revision);
-    let of_targets = view.targets.values().filter_map(|target| target.record.repos.get(repo));
-    let everywhere = of_targets.map(|head| head.revision).min().unwrap_or(newest);
-    // The usual case, which the diagnosis asks about all the time.
-    if everywhere == newest && state.revision(repo, newest)?.is_none_or(|record| !is_by_cluster(view, &record)) {
-        return Ok(Vec::new());
-    }
-    let (mut stops, mut reverted) = (Vec::new(), Vec::<Reverted>::new());
-    let records = state.revisions(repo, newest.saturating_sub(SEARCHED), newest)?;
-    // A deployment after a revert answers it, even one that changes no file.
-    let deployed = state.newest_deployment(repo)?.map_or(0, |deployment| deployment.head.revision);
-    for record in records.iter().rev().take_while(|record| record.revision > deployed) {
-        let revision = record.revision;
-        if is_by_cluster(view, record) {
-            let Some(range) = reverted_by(record) else { continue };
-            // The range may end with commits of the cluster, and with changes that an earlier revert has taken back.
-            let earlier = records.iter().filter(|other| other.revision < revision && is_by_cluster(view, other));
-            let gone: Vec<Reverted> =
-                earlier.filter(|other| other.revision > range.after).filter_map(reverted_by).collect();
-            let changes = records.iter().filter(|other| range.contains(other.revision) && !is_by_cluster(view, other));
-            for change in changes.filter(|change| !gone.iter().any(|range| range.contains(change.revision))) {
-                let reason = reason_in(&record.message).to_owned();
-                stops.push(Stop { revision: change.revision, reason, author: change.author.clone() });
-            }
-            reverted.push(range);
-        } else if revision <= everywhere && !reverted.iter().any(|range| range.contains(revision)) {
-            break;
-        }
-    }
-    stops.sort_by_key(|stop| stop.revision);
-    Ok(stops)
 }
 
 /// The revisions after `after` up to `upto` that people have made and the cluster has not reverted, oldest first.
@@ -161,7 +96,7 @@ pub(crate) fn why_reverted(
 }
 
 /// The paragraph between a revert's title and its trailers, without the words before the reason of a rollout.
-pub(crate) fn reason_in(message: &str) -> &str {
+fn reason_in(message: &str) -> &str {
     let paragraph = message.split("\n\n").nth(1).unwrap_or_default().trim();
     match RevertReason::of(paragraph) {
         RevertReason::RolloutStopped { why, .. } => why,

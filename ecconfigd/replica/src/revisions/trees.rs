@@ -73,7 +73,7 @@ pub(crate) fn policy_at(view: &View, name: &RepoName, heads: &Heads) -> Result<O
 }
 
 /// A file that cannot be read is from before the gate checked it, and has never had an effect.
-pub(crate) fn policy_file_at(view: &View, name: &RepoName, heads: &Heads) -> Result<Option<RolloutPolicy>> {
+fn policy_file_at(view: &View, name: &RepoName, heads: &Heads) -> Result<Option<RolloutPolicy>> {
     let Some(head) = heads.get(name) else { return Ok(None) };
     let reader = reader(view, name)?;
     let path = RepoPath::new(rollout_policy::FILE).expect("the name of a file is a path");

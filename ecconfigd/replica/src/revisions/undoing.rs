@@ -13,7 +13,7 @@ use repos::{Change, Draft, MergeMode, Oid, Reader, RepoPath};
 
 use super::history::{is_by_cluster, reverted_after, reverted_by};
 use crate::cluster_toml::{self, EntriesChange};
-use crate::entry::{Head, RepoName, RevisionRecord, Rollout};
+use crate::entry::{Head, RepoName, RevisionRecord};
 use crate::error::{Error, Result};
 use crate::merge::{Sides, resolve_variables};
 use crate::state::{State, View};
@@ -71,16 +71,6 @@ pub(crate) fn is_revert_of(state: &State, view: &View, repo: &RepoName, undone: 
         }
     }
     Ok(true)
-}
-
-/// Why a rollout is pointless, if it is: a revision that waits behind it undoes a part of it. Blocks.
-pub(crate) fn superseded(state: &State, view: &View, rollout: &Rollout) -> Result<Option<String>> {
-    for repo in rollout.target.repos.keys() {
-        if let Some((_, why)) = undone_later(state, view, repo, rollout.range(repo))?.into_iter().next() {
-            return Ok(Some(why));
-        }
-    }
-    Ok(None)
 }
 
 /// Returns the revisions of a range that later ones of users undo, wholly or in part, each with a sentence. Blocks.

@@ -1,336 +1,189 @@
-//! Whether a rollout goes on, waits or stops. This counts the outcomes of its nodes.
+//! Whether a rollout goes on, waits, or pins some of its subjects. This counts the standings of its nodes.
 
-#[cfg(test)]
-mod tests;
-
-use std::collections::BTreeSet;
-
-use ec_wire::NodeHealth;
+use ec_wire::changes::WORKING_COPY;
 use ec_wire::units::HumanDuration;
 
-use super::affected_nodes::{follows, has_accepted, is_blocked, is_borrowed, is_down, service_of, works_later};
-use super::observation::{Observation, Observations};
-use crate::entry::{AffectedNodesRecord, NodeName, Phase, RingRecord, Rollout};
-use crate::verdict::{Doubt, Obstacle, Outcome};
+use super::observation::{Observation, Observations, Observed, Standing};
+use super::proof::duties;
+use crate::entry::{Cause, FailedNode, NodeName, Revisions, Rollout, Stop, Subjects};
+use crate::verdict::Failure;
 
-/// Failed nodes that a reason names.
+/// Failed nodes that a stop names.
 const NAMED: usize = 5;
 /// How long the end of a hold waits for a node without a connection. By then it is silent, unless its agent polls.
 const AWAITED_MS: u64 = 35_000;
 
-/// Why a rollout stops.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Halt {
-    /// With what the nodes have said.
-    pub(super) whole: String,
-    /// Without any output of a node.
-    pub(super) summary: String,
-    pub(super) failed: Vec<FailedNode>,
-}
-
-impl Halt {
-    /// A stop for which no node is to blame.
-    pub(super) fn because(why: String) -> Self {
-        Self { whole: why.clone(), summary: why, failed: Vec::new() }
-    }
-
-    /// A stop for the commits that change one service on an affected node.
-    fn unproven(ring: &RingRecord, service: &str, affected_node: &NodeName) -> Self {
-        let shown = ec_wire::text::printable(service);
-        let why = format!("no node of the ring {} has accepted the change of {shown}", ring.name);
-        let services = BTreeSet::from([service_of(service).to_owned()]);
-        Self { failed: vec![FailedNode::because(affected_node, services, why.clone())], ..Self::because(why) }
-    }
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct FailedNode {
-    pub(super) name: NodeName,
-    /// Empty if no service is to blame.
-    pub(super) services: BTreeSet<String>,
-    whole: String,
-    summary: String,
-}
-
-impl FailedNode {
-    fn because(name: &NodeName, services: BTreeSet<String>, why: String) -> Self {
-        Self { name: name.clone(), services, whole: why.clone(), summary: why }
-    }
-
-    /// A node whose verdict is a failure.
-    fn of(name: &NodeName, node: &Observation) -> Self {
-        let services: Option<BTreeSet<String>> = node.failures().map(|failure| failure.service.clone()).collect();
-        let summaries: BTreeSet<&str> = node.failures().map(|failure| failure.summary.as_str()).collect();
-        let reason = node.failures().next().map_or("", |failure| &failure.reason);
-        Self {
-            name: name.clone(),
-            services: services.unwrap_or_default(),
-            whole: format!("{name}: {reason}"),
-            summary: format!("{name}: {}", Vec::from_iter(summaries).join(", ")),
-        }
-    }
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug)]
 pub(super) enum Assessment {
     Wait,
     /// The nodes of the newest ring are healthy: the time begins for which they have to stay so.
     Hold,
     /// The newest ring has passed.
     Pass,
-    Stop(Halt),
+    /// These subjects have failed.
+    Pin(Box<Stop>, Subjects),
 }
 
-/// What the nodes of one ring say.
-#[derive(Default)]
-struct Count {
-    failed: Vec<FailedNode>,
-    /// Nodes that have finished, well or not.
-    answered: usize,
-    pending: usize,
-    /// Nodes that prove nothing: they were off or had failed before.
-    absent: usize,
-    /// Those of them that never had the change.
-    bystanders: usize,
-    /// Those of them that had failed before, and still do.
-    still_failing: Vec<NodeName>,
-}
-
-/// `nodes` are those of the subcluster that have an agent. While the servers have just started, none of them is
-/// late: it may have finished long ago.
-pub(super) fn assess(
-    rollout: &Rollout,
-    affected_nodes: Option<&AffectedNodesRecord>,
-    nodes: &Observations,
-    clock_ms: u64,
-    is_early: bool,
-) -> Assessment {
-    let newest = rollout.active() - 1;
-    let ring = &rollout.rings[newest];
-    // A healthy node may have to put its revision in place again, such as after a change of its services.
-    let held_ms = rollout.healthy_clock_ms.map(|since_ms| since_ms.saturating_add(ring.hold_ms));
-    let since_ms = held_ms.unwrap_or(rollout.ring_clock_ms).max(rollout.ring_clock_ms);
-    let has_timed_out = |since_ms: u64| !is_early && clock_ms.saturating_sub(since_ms) >= ring.timeout_ms;
-    // The ring's time begins again when a stopped node is back.
-    let is_late =
-        has_timed_out(since_ms) && nodes.values().all(|node| node.stopped_clock_ms().is_none_or(has_timed_out));
-    let is_paused = matches!(rollout.phase, Phase::Paused { .. });
-    let mut counts: Vec<Count> = (0..=newest).map(|_| Count::default()).collect();
-    for (name, node) in nodes {
-        let at = rollout.ring_of(name);
-        if let Some(count) = counts.get_mut(at) {
-            // A node that returns during a pause has not had the ring's time. That time begins again after the pause.
-            let may_have_returned = is_paused && ring.absent.binary_search(name).is_ok();
-            let is_late = node.stopped_clock_ms().map_or(at == newest && is_late && !may_have_returned, has_timed_out);
-            count.add(name, node, rollout, is_late);
-        }
-    }
-    for (ring, count) in rollout.rings.iter().zip(&counts) {
-        if ring.promoted_by.is_none() && count.failed.len() > ring.max_failed as usize {
-            return Assessment::Stop(count.halt(ring));
-        }
-    }
-    if ring.promoted_by.is_some() {
-        return Assessment::Pass;
-    }
-    // A ring whose nodes are all off says nothing about the revision.
-    let is_unproven = counts.iter().all(|count| count.answered == 0) && counts.iter().any(|count| count.absent > 0);
-    let has_only_bystanders = counts.iter().all(|count| count.absent == count.bystanders);
-    if is_unproven && !has_only_bystanders && !rollout.is_in_last_ring() && is_late && !is_paused {
-        return Assessment::Stop(counts[newest].without_proof(ring));
-    }
-    let is_unproven = is_unproven && !rollout.is_in_last_ring();
-    let awaits_answer =
-        affected_nodes.is_some_and(|affected_nodes| awaits_borrowed_node(rollout, affected_nodes, nodes, clock_ms));
-    if is_unproven || counts[newest].pending > 0 || awaits_answer || is_paused {
-        return Assessment::Wait;
-    }
-    match affected_nodes.and_then(|affected_nodes| unproven_service(rollout, affected_nodes, nodes)) {
-        Some((service, affected_node)) if is_late => {
-            return Assessment::Stop(Halt::unproven(ring, service, affected_node));
-        }
-        Some(_) => return Assessment::Wait,
-        None => {}
-    }
-    // The last report of a node that has gone says nothing about the hold. Soon it returns, or is silent.
-    let has_gone = |(name, node): (&NodeName, &Observation)| {
-        node.health() == NodeHealth::Healthy && node.node.is_disconnected() && rollout.ring_of(name) == newest
-    };
-    match rollout.healthy_clock_ms {
-        _ if ring.hold_ms == 0 => Assessment::Pass,
-        None => Assessment::Hold,
-        Some(since) if clock_ms.saturating_sub(since) < ring.hold_ms => Assessment::Wait,
-        Some(since) if clock_ms.saturating_sub(since) < ring.hold_ms + AWAITED_MS && nodes.iter().any(has_gone) => {
-            Assessment::Wait
-        }
-        Some(_) => Assessment::Pass,
+impl Assessment {
+    fn pin(cause: Cause, failed: Subjects) -> Self {
+        Self::Pin(Box::new(Stop::new(cause, Revisions::new())), failed)
     }
 }
 
-/// Whether a node that the newest ring has borrowed still has time to answer. [`Count`] leaves out a node that was off or
-/// had failed before, but the ring has borrowed this one for its answer.
-fn awaits_borrowed_node(
-    rollout: &Rollout,
-    affected_nodes: &AffectedNodesRecord,
-    nodes: &Observations,
-    clock_ms: u64,
-) -> bool {
-    let newest = rollout.active() - 1;
-    if clock_ms.saturating_sub(rollout.ring_clock_ms) >= rollout.rings[newest].timeout_ms {
-        return false;
-    }
-    nodes.iter().any(|(node, seen)| {
-        seen.health().is_pending() && is_borrowed(affected_nodes, node) && rollout.ring_of(node) == newest
-    })
+/// A rollout with all that is known about its nodes.
+pub(super) struct Assessor<'a> {
+    pub(super) rollout: &'a Rollout,
+    pub(super) observed: &'a Observed,
+    pub(super) nodes: &'a Observations,
+    /// All nodes of the subcluster.
+    pub(super) members: &'a [&'a NodeName],
 }
 
-/// A service that later rings are going to load, and that no affected node of the newest ring has accepted, with the
-/// first of these affected nodes.
-fn unproven_service<'a>(
-    rollout: &Rollout,
-    affected_nodes: &'a AffectedNodesRecord,
-    nodes: &Observations,
-) -> Option<(&'a String, &'a NodeName)> {
-    let newest = rollout.active() - 1;
-    for (service, affected) in &affected_nodes.services {
-        let change = ServiceChange { rollout, nodes, newest, service, affected };
-        // A ring has no affected node only if it could get none.
-        if change.in_ring().next().is_some() && change.is_at_stake(affected_nodes) && !change.is_proven() {
-            return Some((service, affected.iter().find(|node| rollout.ring_of(node) == newest)?));
+impl Assessor<'_> {
+    /// The first rule that applies decides.
+    pub(super) fn assess(&self) -> Assessment {
+        let ring = &self.rollout.rings[self.rollout.newest()];
+        if let Some(failure) = (0..=self.rollout.newest()).find_map(|at| self.failure_of_ring(at)) {
+            return failure;
         }
-    }
-    None
-}
-
-/// The change of one service, as the newest ring sees it.
-struct ServiceChange<'a> {
-    rollout: &'a Rollout,
-    nodes: &'a Observations,
-    newest: usize,
-    service: &'a str,
-    affected: &'a BTreeSet<NodeName>,
-}
-
-impl ServiceChange<'_> {
-    /// Whether a node is going to load the change after this ring.
-    fn is_at_stake(&self, affected_nodes: &AffectedNodesRecord) -> bool {
-        if self.following().any(|node| self.rollout.ring_of(node) > self.newest) {
-            return true;
+        if ring.is_promoted {
+            return Assessment::Pass;
         }
-        // A ring that has borrowed all other nodes in vain has no evidence either: they load the change once they can.
-        let has_borrowed = affected_nodes.joined.iter().any(|joined| self.affected.contains(&joined.node));
-        // That is harmless if the change was tested, or cannot spread beyond one node.
-        let may_stay = self.has_passed_earlier_ring() || self.affected.len() == 1;
-        let is_any_blocked = self.in_ring().any(|node| is_blocked(self.nodes, node, self.service));
-        has_borrowed && is_any_blocked && !may_stay
-    }
-
-    fn is_proven(&self) -> bool {
-        let must_work = self.needs_working_affected_node();
-        let mut accepting = self.in_ring().filter(|node| has_accepted(self.nodes, node, self.service));
-        accepting.any(|node| !(must_work && is_down(self.nodes, node, self.service)))
-    }
-
-    fn needs_working_affected_node(&self) -> bool {
-        if works_later(self.rollout, self.newest, self.service, self.affected, self.nodes) {
-            return true;
+        if let Some(silence) = self.silence() {
+            return silence;
         }
-        // A blocked node loads the change later, too.
-        !self.has_passed_earlier_ring() && self.working().any(|node| is_blocked(self.nodes, node, self.service))
+        if self.rollout.paused_by.is_some() || self.awaits_nodes() {
+            return Assessment::Wait;
+        }
+        self.lack_of_proof().unwrap_or_else(|| self.hold())
     }
 
-    fn has_passed_earlier_ring(&self) -> bool {
-        let mut earlier = self.working().filter(|node| self.rollout.ring_of(node) < self.newest);
-        earlier.any(|node| has_accepted(self.nodes, node, self.service))
+    fn in_ring(&self, at: usize) -> impl Iterator<Item = (&NodeName, &Observation)> {
+        self.nodes.iter().filter(move |(node, _)| self.rollout.ring_of(node) == at)
     }
 
-    fn working(&self) -> impl Iterator<Item = &NodeName> {
-        self.affected.iter().filter(|node| !is_down(self.nodes, node, self.service))
+    /// A node that is late has failed, and is not awaited even if its ring tolerates that.
+    fn awaits_nodes(&self) -> bool {
+        let newest = self.rollout.newest();
+        self.in_ring(newest).any(|(_, seen)| seen.is_pending() && self.failures(newest, seen).is_empty())
     }
 
-    fn following(&self) -> impl Iterator<Item = &NodeName> {
-        self.affected.iter().filter(|node| follows(self.nodes.get(*node).map(Observation::health)))
-    }
-
-    fn in_ring(&self) -> impl Iterator<Item = &NodeName> {
-        self.following().filter(|node| self.rollout.ring_of(node) == self.newest && !self.nodes[*node].is_bystander())
-    }
-}
-
-impl Count {
-    fn add(&mut self, name: &NodeName, node: &Observation, rollout: &Rollout, is_late: bool) {
-        let ring = &rollout.rings[rollout.ring_of(name)];
-        let limit = HumanDuration::from_millis(ring.timeout_ms);
-        let is_silent = node.health() == NodeHealth::Silent;
-        let on_probation = node.on_probation();
-        // A node with a service on probation has the change, whatever it was before.
-        let was_absent = (node.change.had_failed || ring.absent.binary_search(name).is_ok()) && on_probation.is_empty();
-        match node.outcome() {
-            Outcome::Unknown(Doubt::ByHand) => {}
-            Outcome::Failed(_) => {
-                self.answered += 1;
-                self.failed.push(FailedNode::of(name, node));
+    fn failure_of_ring(&self, at: usize) -> Option<Assessment> {
+        let ring = &self.rollout.rings[at];
+        let mut subjects = Subjects::default();
+        let mut failed = Vec::new();
+        for (node, seen) in self.in_ring(at) {
+            let failures = self.failures(at, seen);
+            for (service, failure) in &failures {
+                // An update that fails as a whole fails for all of its services.
+                let named = failure.service.as_deref().filter(|named| seen.standings.contains_key(*named));
+                subjects.insert(named.unwrap_or(service), node);
             }
-            Outcome::Blocked(Obstacle::Node | Obstacle::Conflict, _) => {
-                self.absent += 1;
-                self.still_failing.push(name.clone());
+            if let Some((_, Failure { reason, summary, .. })) = failures.into_iter().next() {
+                failed.push(FailedNode { node: node.clone(), reason, summary });
             }
-            // Without affected nodes, nothing else keeps the ring from passing untested.
-            Outcome::Blocked(..) if node.change.includes_all => self.absent += 1,
-            Outcome::Blocked(..) => self.answered += 1,
-            Outcome::Unknown(Doubt::Stopped { .. }) if is_late => {
-                self.failed.push(FailedNode::because(
-                    name,
-                    node.changed(),
-                    format!("{name} is not back within {limit}"),
-                ));
-            }
-            Outcome::Unknown(Doubt::Stopped { .. }) => self.pending += 1,
-            // It has answered before its ring passed.
-            _ if is_silent && !node.change.is_tested && !was_absent => self.answered += 1,
-            _ if node.is_bystander() => {
-                self.absent += 1;
-                self.bystanders += 1;
-            }
-            outcome if outcome.is_accepted() => self.answered += 1,
-            _ if was_absent => self.absent += 1,
-            _ if is_silent => self.failed.push(FailedNode::because(name, node.changed(), format!("{name} is silent"))),
-            Outcome::Pending(_) if node.node.is_new() && rollout.is_in_last_ring() => self.absent += 1,
-            _ if is_late => {
-                self.failed.push(FailedNode::because(
-                    name,
-                    on_probation,
-                    format!("{name} has not finished within {limit}"),
-                ));
-            }
-            _ => self.pending += 1,
         }
+        if ring.is_promoted || failed.len() <= ring.max_failed as usize {
+            return None;
+        }
+
+        let is_last_of_several = at > 0 && at + 1 == self.rollout.rings.len();
+        let has_member = self.rollout.together.iter().any(|member| subjects.contains(WORKING_COPY, member));
+        let is_local = is_last_of_several && !has_member && 2 * failed.len() <= self.in_ring(at).count();
+        // All of the last ring have the change already, and most of them may still fail.
+        if is_local && self.awaits_nodes() {
+            return None;
+        }
+        failed.truncate(NAMED);
+        let stop = Stop::new(Cause::Failed { ring: ring.name.clone() }, Revisions::new());
+        Some(Assessment::Pin(Box::new(Stop { failures: failed, is_local, ..stop }), subjects))
     }
 
-    fn without_proof(&self, ring: &RingRecord) -> Halt {
-        let ring = &ring.name;
-        Halt::because(match self.still_failing.first() {
-            Some(node) => {
-                format!("no node of the ring {ring} has accepted it; {node} had failed before, and still does")
+    /// Returns the services of a node that have failed, or are late.
+    fn failures<'o>(&self, at: usize, seen: &'o Observation) -> Vec<(&'o str, Failure)> {
+        let limit = HumanDuration::from_millis(self.rollout.rings[at].timeout_ms);
+        let mut failures = Vec::new();
+        for (service, standing) in &seen.standings {
+            let failure = match standing {
+                Standing::Failed(failure) => failure.clone(),
+                Standing::Stopped { clock_ms } if self.has_timed_out(*clock_ms) => {
+                    Failure::concluded(None, format!("it is not back within {limit}"))
+                }
+                Standing::Pending if at == self.rollout.newest() && self.is_late() => {
+                    Failure::concluded(None, format!("it has not finished within {limit}"))
+                }
+                _ => continue,
+            };
+            failures.push((service.as_str(), failure));
+        }
+        failures
+    }
+
+    /// Whether the time of the newest ring is over. A healthy node may have to put its revisions in place again during a hold,
+    /// and the time begins again when a stopped node is back, or a pause ends.
+    fn is_late(&self) -> bool {
+        let since_ms = self.rollout.hold_end_ms().unwrap_or_default().max(self.rollout.ring_clock_ms);
+        let is_awaited =
+            |standing: &Standing| matches!(standing, Standing::Stopped { clock_ms } if !self.has_timed_out(*clock_ms));
+        self.has_timed_out(since_ms)
+            && self.rollout.paused_by.is_none()
+            && !self.nodes.values().flat_map(|seen| seen.standings.values()).any(is_awaited)
+    }
+
+    /// While the servers have just started, no node is late: it may have finished long ago.
+    fn has_timed_out(&self, since_ms: u64) -> bool {
+        let timeout_ms = self.rollout.rings[self.rollout.newest()].timeout_ms;
+        !self.observed.is_early && self.observed.clock_ms.saturating_sub(since_ms) >= timeout_ms
+    }
+
+    /// A change can cut off nodes that do not have it, as one of a gateway does. Several nodes, and more than a tenth, are many.
+    fn silence(&self) -> Option<Assessment> {
+        let seen: Vec<_> = self.members.iter().filter_map(|node| self.observed.nodes.get_key_value(*node)).collect();
+        let mut fallen = Vec::new();
+        for (node, sighting) in &seen {
+            if sighting.evidence.is_silent() && !self.rollout.was_silent.contains(*node) {
+                fallen.push((*node).clone());
             }
-            None => format!("no node of the ring {ring} has answered"),
-        })
+        }
+        let are_many = fallen.len() > 1 && fallen.len() * 10 > seen.len();
+        are_many.then(|| Assessment::pin(Cause::Silence { nodes: fallen }, self.rollout.subjects()))
     }
 
-    fn halt(&self, ring: &RingRecord) -> Halt {
-        let named = &self.failed[..self.failed.len().min(NAMED)];
-        let more = match self.failed.len().saturating_sub(NAMED) {
-            0 => String::new(),
-            more => format!("; and {more} more"),
+    /// The first ring waits for the proof of each duty until its time is over, or until all that could give it have failed.
+    fn lack_of_proof(&self) -> Option<Assessment> {
+        if self.rollout.newest() > 0 {
+            return None;
+        }
+        let mut lack = None;
+        for duty in duties(self.rollout, self.observed) {
+            let observations = duty.in_first_ring(self.rollout).filter_map(|node| self.nodes.get(node));
+            let standings: Vec<Standing> = observations.map(|seen| seen.standing(&duty.service)).collect();
+            if standings.contains(&Standing::Proven) {
+                continue;
+            }
+            let has_failed = standings.iter().any(|standing| matches!(standing, Standing::Failed(_)));
+            if self.is_late() || (has_failed && !standings.contains(&Standing::Down)) {
+                let cause = Cause::Unproven { ring: self.rollout.rings[0].name.clone(), service: duty.service.clone() };
+                return Some(Assessment::pin(cause, duty.subjects()));
+            }
+            lack = Some(Assessment::Wait);
+        }
+        lack
+    }
+
+    fn hold(&self) -> Assessment {
+        let ring = &self.rollout.rings[self.rollout.newest()];
+        // All of the ring's subjects may have been pinned.
+        if ring.hold_ms == 0 || self.rollout.subjects().nodes().is_disjoint(&ring.nodes) {
+            return Assessment::Pass;
+        }
+        let Some(end_ms) = self.rollout.hold_end_ms() else { return Assessment::Hold };
+        // The last report of a node that has gone says nothing about the hold. Soon it returns, or is silent.
+        let has_gone = |(node, seen): (&NodeName, &Observation)| {
+            self.observed.nodes[node].is_disconnected()
+                && seen.standings.values().any(|standing| *standing == Standing::Proven)
         };
-        let line = |reasons: Vec<&str>| {
-            let text = format!("ring {}: {}{more}", ring.name, reasons.join("; "));
-            text.split_whitespace().collect::<Vec<_>>().join(" ")
-        };
-        Halt {
-            whole: line(named.iter().map(|node| node.whole.as_str()).collect()),
-            summary: line(named.iter().map(|node| node.summary.as_str()).collect()),
-            failed: self.failed.clone(),
-        }
+        let awaited_ms = if self.in_ring(self.rollout.newest()).any(has_gone) { AWAITED_MS } else { 0 };
+        if self.observed.clock_ms < end_ms.saturating_add(awaited_ms) { Assessment::Wait } else { Assessment::Pass }
     }
 }

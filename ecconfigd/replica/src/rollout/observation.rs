@@ -1,202 +1,211 @@
-//! The nodes of a rollout: what they report, and the [verdict](crate::verdict) on its change there.
+//! The nodes of a rollout: what they report, and how each of their subjects stands by the [verdict](crate::verdict).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use ec_wire::changes::WORKING_COPY;
 use ec_wire::report::Report;
 use ec_wire::{FailureCause, NodeHealth, ServiceHealth, Target};
 use jiff::Timestamp;
 
-use super::step::{Observed, needs_nodes};
-use super::{affected_nodes, pools};
+use super::excuses::{Baseline, Condition, condition};
+use super::pools;
+use super::step::needs_nodes;
+use super::subcluster::{Subcluster, revision_in};
 use crate::ahead::AheadRecord;
-use crate::entry::{AffectedNodesRecord, NodeName, RepoName, Rollout};
+use crate::entry::{NodeName, RepoName, Rollout, Subjects, oldest, pins_on};
 use crate::error::Result;
-use crate::revisions::changes;
 use crate::state::{State, View};
 use crate::verdict::evidence::{Contacts, NodeEvidence, is_cut_off};
-use crate::verdict::{self, Awaited, Change, Doubt, Failure, Obstacle, Outcome, Subject, Verdict, judge};
-use crate::watch::TargetEvent;
+use crate::verdict::{self, Change, Doubt, Failure, Outcome, Subject, health_with_target, judge};
 
-/// The nodes of one subcluster that have an agent.
-pub(super) type Observations = BTreeMap<NodeName, Observation>;
+/// What the leader knows beside the replicated state.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Observed {
+    pub(crate) clock_ms: u64,
+    /// The nodes with an agent.
+    pub(super) nodes: BTreeMap<NodeName, Sighting>,
+    /// The servers have just started: a node that seems to be away may be about to return.
+    pub(super) is_early: bool,
+    /// The subclusters with a node that waits for a new epoch. Its failure says nothing about any revision.
+    pub(super) held: BTreeSet<RepoName>,
+    /// Since when, by the wall clock, a subcluster is known to have a node that is ahead of the servers.
+    pub(super) ahead_since_ms: BTreeMap<RepoName, u64>,
+    /// When this server started, perhaps from a snapshot. `None` once the nodes have had time to say so.
+    pub(crate) unverified_before_ms: Option<u64>,
+    /// The wall clock, by which revisions of the future are recognised. Simulations have none.
+    pub(crate) time_ms: Option<u64>,
+    /// The results of [`Work::Probe`](super::Work::Probe), by subcluster.
+    pub(crate) baselines: BTreeMap<RepoName, Baseline>,
+}
 
 /// A node with an agent.
 #[derive(Debug, Clone)]
-pub(crate) struct Sighting {
+pub(super) struct Sighting {
     pub(super) evidence: Arc<NodeEvidence>,
-    /// In a ring, its agent installs nothing before the servers have stored its report about the target.
-    /// This says that the report is stored.
-    pub(super) has_fetched: bool,
     /// It is a pool's member whose proxy or gateway may have failed.
     pub(super) is_cut_off: bool,
+    /// Its silence has a cause that it shares with nodes that do not have the change.
+    pub(super) is_silence_explained: bool,
 }
 
 impl Sighting {
-    pub(super) fn has_reported(&self) -> bool {
-        self.evidence.report().is_some()
+    /// Whatever its target is.
+    pub(super) fn health(&self) -> NodeHealth {
+        health_with_target(&self.evidence, None).0
     }
 
     /// Whether its agent has no connection, although it may not count as silent yet.
     pub(super) fn is_disconnected(&self) -> bool {
-        self.has_reported() && !self.evidence.is_connected()
+        self.evidence.report().is_some() && !self.evidence.is_connected()
     }
 
     /// Whether probes show one of its services as healthy.
     pub(super) fn passes_probes(&self) -> bool {
         self.evidence.services().values().any(|service| service.state == ServiceHealth::Healthy)
     }
-
-    /// Whether it has never accepted a target.
-    pub(super) fn is_new(&self) -> bool {
-        let node = &self.evidence;
-        node.tried().is_none() || node.runs_of_others().is_empty()
-    }
 }
 
-/// How a node is doing with a rollout, or with its usual target if its ring has not begun.
+/// What a subject says about a change.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Standing {
+    Proven,
+    Pending,
+    /// Its agent has announced its stop at this time of the cluster clock, and is not back.
+    Stopped {
+        clock_ms: u64,
+    },
+    /// It has the change and is failing, which the change may repair or have caused.
+    Down,
+    /// It cannot try the change, so another node has to.
+    Unable,
+    Failed(Failure),
+}
+
+/// The nodes that a rollout has reached, and that have a subject which counts.
+pub(super) type Observations = BTreeMap<NodeName, Observation>;
+
 #[derive(Debug, Clone)]
 pub(super) struct Observation {
-    pub(super) node: Sighting,
-    pub(super) change: Change,
-    verdict: Verdict,
-    /// The services that prove nothing about a change. Only [`outages`](super::outages) corrects what the node says.
-    pub(super) down: Vec<String>,
+    /// By service.
+    pub(super) standings: BTreeMap<String, Standing>,
+    /// When it was last back after an absence, if its ring tests the change.
+    pub(super) back_clock_ms: Option<u64>,
 }
 
 impl Observation {
-    pub(super) fn new(node: Sighting, change: Change) -> Self {
-        let mut verdict = judge(&node.evidence, &change);
-        // An address that is not served, or a log that is not read, reverts nothing.
-        verdict.retain(|subject, _| !matches!(subject, Subject::Daemon(_)));
-        let down = node.evidence.down().map(|(name, _)| name.clone()).collect();
-        Self { node, change, verdict, down }
+    pub(super) fn standing(&self, service: &str) -> Standing {
+        self.standings.get(service).cloned().unwrap_or(Standing::Unable)
     }
 
-    pub(super) fn outcome(&self) -> &Outcome {
-        verdict::decisive(&self.verdict)
-    }
-
-    /// `None` for a subject that the rollout leaves alone.
-    pub(super) fn outcome_of(&self, subject: &str) -> Option<&Outcome> {
-        self.verdict.get(&Subject::named(subject))
-    }
-
-    /// A node that the ring waits for after an orderly stop is pending.
-    pub(super) fn health(&self) -> NodeHealth {
-        if self.stopped_clock_ms().is_some() {
-            return NodeHealth::Pending;
-        }
-        verdict::health(&self.node.evidence, &self.verdict)
-    }
-
-    /// When the agent has announced its stop, if the node tests the change and is not back.
-    pub(super) fn stopped_clock_ms(&self) -> Option<u64> {
-        match self.outcome() {
-            Outcome::Unknown(Doubt::Stopped { clock_ms }) => Some(*clock_ms),
-            _ => None,
-        }
-    }
-
-    /// Whether the node is silent, and that is no evidence for or against the change: it is not affected, or it is known
-    /// not to have the change.
-    pub(super) fn is_bystander(&self) -> bool {
-        self.health() == NodeHealth::Silent && (!self.node.has_fetched || !self.change.is_affecting())
-    }
-
-    /// Whether the node has finished, and only an edit, a pin or a failure that the rollout has not caused holds services back.
-    pub(super) fn is_blocked(&self) -> bool {
-        matches!(self.outcome(), Outcome::Blocked(Obstacle::Service | Obstacle::Edit | Obstacle::Pin, _))
-    }
-
-    /// Whether a service was already down when its last update arrived.
-    pub(super) fn had_failed(&self, service: &str) -> bool {
-        self.node.evidence.failed_before().contains(service)
-    }
-
-    /// The evidence against the change.
-    pub(super) fn failures(&self) -> impl Iterator<Item = &Failure> {
-        self.verdict.values().filter_map(|outcome| match outcome {
-            Outcome::Failed(failure) => Some(failure),
-            _ => None,
-        })
-    }
-
-    /// The services that have the change, and have yet to pass `health`.
-    pub(super) fn on_probation(&self) -> BTreeSet<String> {
-        let probed = self.verdict.values().filter_map(|outcome| match outcome {
-            Outcome::Pending(Awaited::Probe(service)) => Some(service.clone()),
-            _ => None,
-        });
-        probed.collect()
-    }
-
-    /// The names of what the rollout changes on the node. Empty if that is not known.
-    pub(super) fn changed(&self) -> BTreeSet<String> {
-        self.change.subjects.iter().map(|subject| subject.name().to_owned()).collect()
+    pub(super) fn is_pending(&self) -> bool {
+        self.standings.values().any(|standing| matches!(standing, Standing::Pending | Standing::Stopped { .. }))
     }
 }
 
-impl Observed {
-    /// Judges the nodes of one subcluster by the services that a rollout with these affected nodes changes.
-    pub(super) fn of(
-        &self,
-        view: &View,
-        subcluster: &RepoName,
-        affected_nodes: Option<&AffectedNodesRecord>,
-    ) -> Observations {
-        let Some(targets) = view.targets_of(subcluster) else { return Observations::new() };
-        let rollout = view.rollouts.get(subcluster).and_then(|record| record.running());
+impl Subcluster<'_> {
+    /// Judges the nodes of the running rollout.
+    pub(super) fn observe(&self, rollout: &Rollout, observed: &Observed) -> Observations {
+        let mut counted = rollout.subjects();
+        counted.retain(|service, node| !rollout.excused.contains(service, node));
         let mut nodes = Observations::new();
-        for (name, node) in &self.nodes {
-            if view.nodes.get(name).is_some_and(|record| record.subcluster == *subcluster) {
-                let change = change_on(name, &targets.of(name), rollout, affected_nodes);
-                nodes.insert(name.clone(), Observation::new(node.clone(), change));
-            }
+        let Some(targets) = self.view.targets_of(self.name) else { return nodes };
+        for node in counted.nodes().into_iter().filter(|node| rollout.has_reached(node)) {
+            let Some(seen) = observed.nodes.get(&node) else { continue };
+            let pins = pins_on(rollout.taken_stops(), &node, &self.stable);
+            let from = oldest(pins.values().chain([&self.stable]));
+            let range = |(repo, head): (&RepoName, &crate::entry::Head)| {
+                (repo.to_string(), (revision_in(&from, repo), head.revision))
+            };
+            let change = Change {
+                ranges: rollout.to.iter().map(range).collect(),
+                target: Some(Target { frozen: Vec::new(), ..targets.of(&node).api() }),
+                subjects: counted.on(&node).map(Subject::named).collect(),
+                counts_all_refusals: true,
+                outages: older_outages(rollout, &counted, &node, observed),
+                is_tested: rollout.ring_of(&node) == rollout.newest(),
+                since_clock_ms: rollout.begun_clock_ms,
+                ..Change::default()
+            };
+            let observation = Case { rollout, node: &node, seen, change: &change }.observation();
+            nodes.insert(node, observation);
         }
         nodes
     }
 }
 
-/// Judges the tested nodes again that are or were away, and that the change affects although the record lacks
-/// them. That holds for a list of cidr, and for the daemons of a node without services. Blocks.
-pub(super) fn add_daemons(view: &View, rollout: &Rollout, nodes: &mut Observations) -> Result<()> {
-    for (name, seen) in nodes.iter_mut().filter(|(_, seen)| seen.change.is_tested && !seen.change.is_affecting()) {
-        let node = &seen.node.evidence;
-        let is_away = node.is_silent() || node.uptime().is_some_and(|uptime| uptime.is_stopping);
-        let matters = (is_away && seen.node.has_fetched) || verdict::absences(node, &seen.change).next().is_some();
-        let Some(record) = view.nodes.get(name).filter(|_| matters) else { continue };
-        let changed = changes::changed_services(view, record, &rollout.from, &rollout.target.repos)?;
-        let subjects = changed.iter().map(|name| Subject::named(name)).collect();
-        *seen = Observation::new(seen.node.clone(), Change { subjects, ..seen.change.clone() });
+/// Returns the services of a node whose outage is known to be older than the rollout, and that work on a node to come.
+///
+/// The first nodes probe their services as the rollout begins. On any other node, the change may have caused the outage,
+/// because a service can depend on another node.
+fn older_outages(rollout: &Rollout, counted: &Subjects, node: &NodeName, observed: &Observed) -> BTreeSet<String> {
+    let is_late_comer = rollout.ring_of(node) > 0 || rollout.borrowed.on(node).next().is_some();
+    if is_late_comer || rollout.required.contains(node) {
+        return BTreeSet::new();
     }
-    Ok(())
+    let works_elsewhere = |service: &&String| {
+        let mut others = counted.iter().filter(|(changed, other)| changed == service && *other != node);
+        others.any(|(_, other)| {
+            observed.nodes.get(other).is_some_and(|seen| condition(seen, service) == Condition::Works)
+        })
+    };
+    observed.nodes[node].evidence.failed_before().iter().filter(works_elsewhere).cloned().collect()
 }
 
-/// Returns what a rollout means for a node that has this target.
-pub(super) fn change_on(
-    node: &NodeName,
-    target: &TargetEvent,
-    rollout: Option<&Rollout>,
-    affected_nodes: Option<&AffectedNodesRecord>,
-) -> Change {
-    let rollout = rollout.filter(|rollout| rollout.ring_of(node) < rollout.active());
-    let mut ranges = BTreeMap::new();
-    for (repo, head) in &target.record.repos {
-        let range = rollout.map_or((head.revision, head.revision), |rollout| rollout.range(repo));
-        ranges.insert(repo.to_string(), range);
+/// One node of a rollout.
+struct Case<'a> {
+    rollout: &'a Rollout,
+    node: &'a NodeName,
+    seen: &'a Sighting,
+    change: &'a Change,
+}
+
+impl Case<'_> {
+    fn observation(&self) -> Observation {
+        let verdict = judge(&self.seen.evidence, self.change);
+        let mut standings = BTreeMap::new();
+        for subject in &self.change.subjects {
+            // Nothing says which files a program reads that follows the servers itself, so its refusal counts for all.
+            let outcome = match (&verdict[subject], &verdict[&Subject::WorkingCopy]) {
+                (own, refusal @ Outcome::Failed(failure)) if own.is_accepted() && is_of_program(failure) => refusal,
+                (own, _) => own,
+            };
+            standings.insert(subject.name().to_owned(), self.standing(subject.name(), outcome));
+        }
+        let absences = verdict::absences(&self.seen.evidence, self.change).filter(|_| self.change.is_tested);
+        Observation { standings, back_clock_ms: absences.map(|absence| absence.back_clock_ms).max() }
     }
-    let changed = affected_nodes.map(|record| affected_nodes::changed_on(record, node)).unwrap_or_default();
-    Change {
-        ranges,
-        target: Some(Target { frozen: Vec::new(), ..target.api() }),
-        subjects: changed.iter().map(|name| Subject::named(name)).collect(),
-        includes_all: affected_nodes.is_none(),
-        counts_all_refusals: true,
-        had_failed: rollout.is_some_and(|rollout| rollout.was_failing(node)),
-        is_tested: rollout.is_some_and(|rollout| rollout.ring_of(node) + 1 == rollout.active()),
-        ..Change::default()
+
+    fn standing(&self, service: &str, outcome: &Outcome) -> Standing {
+        let is_excused = |failed: &String| self.rollout.excused.contains(failed, self.node);
+        match outcome {
+            Outcome::Failed(failure) if failure.service.as_ref().is_some_and(is_excused) => Standing::Unable,
+            Outcome::Failed(failure) => Standing::Failed(failure.clone()),
+            Outcome::Blocked(..) | Outcome::Unknown(Doubt::ByHand) => Standing::Unable,
+            Outcome::Unknown(Doubt::Stopped { clock_ms }) => Standing::Stopped { clock_ms: *clock_ms },
+            Outcome::Unknown(Doubt::Silent) if self.counts_silence(service) => {
+                Standing::Failed(Failure::concluded(None, "it is silent".to_owned()))
+            }
+            Outcome::Unknown(Doubt::Silent) => Standing::Unable,
+            Outcome::Unknown(Doubt::Uncertain(_)) | Outcome::Pending(_) => Standing::Pending,
+            Outcome::WasDown if self.change.outages.contains(service) => Standing::Unable,
+            Outcome::WasDown => Standing::Down,
+            Outcome::Untouched | Outcome::Overridden | Outcome::Proven => Standing::Proven,
+        }
     }
+
+    /// In a ring, an agent installs nothing before the servers have stored its report about the target. So a silent node whose
+    /// last report is about other revisions never had the change.
+    fn counts_silence(&self, service: &str) -> bool {
+        let tried = self.seen.evidence.tried_for(service);
+        let has_fetched = verdict::has_had(self.change, |repo| Some(tried?.get(repo)?.revision));
+        let is_suspicious = has_fetched && !self.seen.is_silence_explained;
+        self.change.is_tested && (is_suspicious || self.rollout.required.contains(self.node))
+    }
+}
+
+fn is_of_program(failure: &Failure) -> bool {
+    failure.cause.is_none() && failure.service.as_deref() == Some(WORKING_COPY)
 }
 
 /// What the nodes of subclusters with rollouts report. Blocks.
@@ -237,10 +246,8 @@ pub(crate) fn observe(state: &State, view: &View, contacts: impl FnOnce() -> Con
         if !evidence.exists() && target.as_ref().and_then(|target| evidence.refusal_of(target)).is_none() {
             continue;
         }
-        let has_fetched = target.as_ref().is_some_and(|target| evidence.has_tried(target))
-            || evidence.tried().is_some_and(|tried| pools::has_fetched_change(view, &node.name, tried));
         let is_cut_off = evidence.is_silent() && is_cut_off(view, &node.name, &contacts);
-        let seen = Sighting { evidence: Arc::new(evidence), has_fetched, is_cut_off };
+        let seen = Sighting { evidence: Arc::new(evidence), is_cut_off, is_silence_explained: false };
         observed.nodes.insert(node.name.clone(), seen);
     }
     pools::discount_members(view, &mut observed.nodes);

@@ -1,84 +1,91 @@
-//! The rings of a rollout, from a policy and the nodes of the subcluster.
+//! The rings of a rollout, from a policy and the affected nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use config_documents::schema::rollout_policy::{Ring, RolloutPolicy};
+use config_documents::schema::rollout_policy::{self, DEFAULT_TIMEOUT, RolloutPolicy};
 use sha2::{Digest as _, Sha256};
 
-use crate::entry::{NodeName, RingRecord};
+use crate::entry::{NodeName, Ring, Rollout};
 use crate::revisions::trees::Traits;
 
 /// The ring for nodes that the policy does not mention.
 const OTHERS: &str = "others";
 
-/// Distributes the nodes. The last ring has all that are in no other one, so its list is empty. Other rings may be
-/// empty, too: an affected node may join them.
+/// Distributes the affected nodes of a rollout. Rings may be empty, because the first may still borrow nodes.
 ///
-/// The nodes in `together` have to get the revisions at the same time. That is in the last ring with one of them,
-/// so that the other nodes have tried the revisions before.
+/// The nodes in `first` go first, and those with an excused subject last. The members of DuraVIP are in the last ring with one
+/// of them, so that the other nodes have tried the revisions before.
 pub(super) fn rings(
-    policy: &RolloutPolicy,
+    policy: Option<&RolloutPolicy>,
     nodes: &BTreeMap<NodeName, Traits>,
-    together: &BTreeSet<NodeName>,
-) -> Vec<RingRecord> {
+    rollout: &Rollout,
+    first: &BTreeSet<NodeName>,
+) -> Vec<Ring> {
+    let affected = rollout.subjects().nodes();
+    let mut rings = of_policy(policy, nodes);
+    let last = rings.len() - 1;
+    move_to(&mut rings, last, &rollout.excused.nodes());
+    move_to(&mut rings, 0, first);
+    let together = &rollout.together & &affected;
+    if let Some(at) = rings.iter().rposition(|ring| !ring.nodes.is_disjoint(&together)) {
+        move_to(&mut rings, at, &together);
+    }
+    for ring in &mut rings {
+        ring.nodes.retain(|node| affected.contains(node));
+    }
+    rings
+}
+
+pub(super) fn move_to(rings: &mut [Ring], at: usize, nodes: &BTreeSet<NodeName>) {
+    for ring in &mut *rings {
+        ring.nodes.retain(|node| !nodes.contains(node));
+    }
+    rings[at].nodes.extend(nodes.iter().cloned());
+}
+
+/// Distributes all nodes, so that a node is in the same ring whatever changes. Without a policy there is one ring.
+pub(super) fn of_policy(policy: Option<&RolloutPolicy>, nodes: &BTreeMap<NodeName, Traits>) -> Vec<Ring> {
     let mut left: BTreeSet<&NodeName> = nodes.keys().collect();
-    let mut rings: Vec<RingRecord> = Vec::new();
-    for ring in &policy.rings {
-        let chosen = if ring.is_rest() { Vec::new() } else { choose(ring, nodes, &left) };
+    let wanted = policy.map_or(&[][..], |policy| &policy.rings);
+    let mut rings = Vec::new();
+    for ring in wanted {
+        let chosen = choose(ring, nodes, &left);
         for node in &chosen {
             left.remove(*node);
         }
-        rings.push(record(ring, chosen.into_iter().cloned().collect()));
+        rings.push(Ring {
+            name: ring.name.clone(),
+            nodes: chosen.into_iter().cloned().collect(),
+            hold_ms: ring.hold.as_millis(),
+            timeout_ms: ring.timeout.as_millis(),
+            max_failed: ring.max_failed,
+            is_promoted: false,
+        });
     }
-    let last = policy.rings.last().expect("a policy has a ring");
-    if !last.is_rest() {
-        let name = if rings.iter().any(|ring| ring.name == OTHERS) { "all-others" } else { OTHERS };
-        rings.push(RingRecord { name: name.into(), hold_ms: 0, ..record(last, Vec::new()) });
+    if wanted.last().is_some_and(rollout_policy::Ring::is_rest) {
+        return rings;
     }
-    let rest = rings.len() - 1;
-    let is_member = |node: &NodeName| together.contains(node);
-    if let Some(at) = rings.iter().rposition(|ring| ring.nodes.iter().any(is_member)) {
-        let at = if left.iter().any(|node| is_member(node)) { rest } else { at };
-        rings.iter_mut().for_each(|ring| ring.nodes.retain(|node| !is_member(node)));
-        if at < rest {
-            rings[at].nodes.extend(nodes.keys().filter(|node| is_member(node)).cloned());
-            rings[at].nodes.sort();
-        }
-    }
-    let named: usize = rings.iter().map(|ring| ring.nodes.len()).sum();
-    // Without others, the last ring with nodes is also the one for nodes that join meanwhile.
-    if named == nodes.len()
-        && let Some(last) = rings.iter().rposition(|ring| !ring.nodes.is_empty())
-    {
-        rings.truncate(last + 1);
-        rings[last].nodes.clear();
-    }
+    let name = match rings.as_slice() {
+        [] => "all",
+        named if named.iter().any(|ring| ring.name == OTHERS) => "all-others",
+        _ => OTHERS,
+    };
+    rings.push(Ring {
+        name: name.to_owned(),
+        nodes: left.into_iter().cloned().collect(),
+        hold_ms: 0,
+        timeout_ms: rings.last().map_or(DEFAULT_TIMEOUT.as_millis(), |last| last.timeout_ms),
+        max_failed: rings.last().map_or(0, |last| last.max_failed),
+        is_promoted: false,
+    });
     rings
 }
 
-/// Leaves out the rings that have no node.
-pub(super) fn without_empty(mut rings: Vec<RingRecord>) -> Vec<RingRecord> {
-    let rest = rings.pop();
-    rings.retain(|ring| !ring.nodes.is_empty());
-    rings.extend(rest);
-    rings
-}
-
-fn record(ring: &Ring, mut nodes: Vec<NodeName>) -> RingRecord {
-    nodes.sort();
-    RingRecord {
-        name: ring.name.clone(),
-        nodes,
-        hold_ms: ring.hold.as_millis(),
-        timeout_ms: ring.timeout.as_millis(),
-        max_failed: ring.max_failed,
-        absent: Vec::new(),
-        failing: Vec::new(),
-        promoted_by: None,
-    }
-}
-
-fn choose<'a>(ring: &Ring, nodes: &'a BTreeMap<NodeName, Traits>, left: &BTreeSet<&NodeName>) -> Vec<&'a NodeName> {
+fn choose<'a>(
+    ring: &rollout_policy::Ring,
+    nodes: &'a BTreeMap<NodeName, Traits>,
+    left: &BTreeSet<&NodeName>,
+) -> Vec<&'a NodeName> {
     let selects = |(name, traits): &(&NodeName, &Traits)| {
         ring.selects_all()
             || ring.nodes.contains(name.as_str())
@@ -103,62 +110,80 @@ fn choose<'a>(ring: &Ring, nodes: &'a BTreeMap<NodeName, Traits>, left: &BTreeSe
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+    use crate::entry::Change;
 
     fn node(number: usize) -> NodeName {
         format!("n{number:02}").parse().unwrap()
     }
 
-    /// `NAME: NODES`, with `*` for the last ring.
-    fn planned(policy: &str, together: &[usize]) -> Vec<String> {
+    /// A rollout that changes `web` on the first nodes.
+    fn affecting(count: usize) -> Rollout {
+        let mut change = Change::default();
+        (0..count).for_each(|number| change.subjects.insert("web", &node(number)));
+        Rollout { changes: vec![change], ..Rollout::default() }
+    }
+
+    /// `NAME: NUMBERS` for each ring with nodes.
+    fn planned(policy: &str, rollout: &Rollout, first: &[usize]) -> Vec<String> {
         let traits = |number: usize| Traits {
             labels: BTreeSet::from([format!("rack{}", number % 2)]),
             groups: if number < 3 { vec!["relays".into()] } else { Vec::new() },
         };
         let nodes = (0..10).map(|number| (node(number), traits(number))).collect();
-        let together = together.iter().map(|number| node(*number)).collect();
-        let rings = without_empty(rings(&RolloutPolicy::parse(policy.as_bytes()).unwrap(), &nodes, &together));
-        let (last, others) = rings.split_last().unwrap();
-        assert!(last.nodes.is_empty() && others.iter().all(|ring| !ring.nodes.is_empty()), "{rings:?}");
-        let list = |ring: &RingRecord| ring.nodes.iter().map(|node| node.as_str()).collect::<Vec<_>>().join(" ");
-        let shown = others.iter().map(|ring| format!("{}: {}", ring.name, list(ring)));
-        shown.chain([format!("{}: *", last.name)]).collect()
+        let policy = RolloutPolicy::parse(policy.as_bytes()).unwrap();
+        let rings = rings(Some(&policy), &nodes, rollout, &first.iter().copied().map(node).collect());
+        let numbers = |ring: &Ring| ring.nodes.iter().map(|node| &node.as_str()[2..]).collect::<String>();
+        rings
+            .iter()
+            .filter(|ring| !ring.nodes.is_empty())
+            .map(|ring| format!("{}: {}", ring.name, numbers(ring)))
+            .collect()
     }
+
+    const TWO_RINGS: &str =
+        "[[ring]]\nname = \"a\"\nnodes = [\"n01\", \"n05\"]\n[[ring]]\nname = \"b\"\nnodes = [\"n02\", \"n06\"]\n";
 
     #[test]
     fn nodes_are_in_the_first_ring_that_selects_them() {
         let ring = |name: &str, rest: &str| format!("[[ring]]\nname = \"{name}\"\n{rest}\n");
         let canary = ring("canary", "nodes = [\"n01\", \"gone\"]");
         for (policy, expected) in [
-            (canary.clone(), vec!["canary: n01", "others: *"]),
-            (canary.clone() + &ring("all", ""), vec!["canary: n01", "all: *"]),
-            (
-                canary.clone() + &ring("relays", "groups = [\"relays\"]"),
-                vec!["canary: n01", "relays: n00 n02", "others: *"],
-            ),
-            (ring("odd", "labels = [\"rack1\"]"), vec!["odd: n01 n03 n05 n07 n09", "others: *"]),
-            (ring("none", "labels = [\"x\"]") + &ring("all", ""), vec!["all: *"]),
-            (ring("one", "labels = [\"rack0\", \"rack1\"]"), vec!["one: *"]),
+            (canary.clone(), vec!["canary: 1", "others: 023456789"]),
+            (canary.clone() + &ring("all", ""), vec!["canary: 1", "all: 023456789"]),
+            (canary + &ring("relays", "groups = [\"relays\"]"), vec!["canary: 1", "relays: 02", "others: 3456789"]),
+            (ring("odd", "labels = [\"rack1\"]"), vec!["odd: 13579", "others: 02468"]),
+            (ring("none", "labels = [\"x\"]") + &ring("all", ""), vec!["all: 0123456789"]),
         ] {
-            assert_eq!(planned(&policy, &[]), expected, "{policy}");
+            assert_eq!(planned(&policy, &affecting(10), &[]), expected, "{policy}");
         }
     }
 
     #[test]
     fn shares_are_of_all_selected_nodes() {
         let sizes = |policy: &str| {
-            let rings = planned(policy, &[]);
-            rings.iter().map(|ring| ring.split(' ').count() - 1).collect::<Vec<_>>()
+            let rings = planned(policy, &affecting(10), &[]);
+            rings.iter().map(|ring| ring.split_once(' ').unwrap().1.len()).collect::<Vec<_>>()
         };
-        assert_eq!(sizes("[[ring]]\npercent = 15\n[[ring]]\npercent = 50\n"), [2, 5, 1]);
-        assert_eq!(sizes("[[ring]]\npercent = 50\nlabels = [\"rack1\"]\n"), [3, 1]);
+        assert_eq!(sizes("[[ring]]\npercent = 15\n[[ring]]\npercent = 50\n"), [2, 5, 3]);
+        assert_eq!(sizes("[[ring]]\npercent = 50\nlabels = [\"rack1\"]\n"), [3, 7]);
+    }
+
+    #[test]
+    fn rings_have_only_affected_nodes() {
+        assert_eq!(planned(TWO_RINGS, &affecting(4), &[]), ["a: 1", "b: 2", "others: 03"]);
+    }
+
+    #[test]
+    fn failed_node_goes_first_and_excused_one_last() {
+        let mut rollout = affecting(7);
+        rollout.excused.insert("web", &node(1));
+        assert_eq!(planned(TWO_RINGS, &rollout, &[3]), ["a: 35", "b: 26", "others: 014"]);
     }
 
     #[test]
     fn members_of_duravip_share_a_ring() {
-        let policy =
-            "[[ring]]\nname = \"a\"\nnodes = [\"n01\", \"n05\"]\n[[ring]]\nname = \"b\"\nnodes = [\"n02\", \"n06\"]\n";
-        assert_eq!(planned(policy, &[1, 2]), ["a: n05", "b: n01 n02 n06", "others: *"]);
-        assert_eq!(planned(policy, &[1, 9]), ["a: n05", "b: n02 n06", "others: *"]);
-        assert_eq!(planned(policy, &(0..10).collect::<Vec<_>>()), ["others: *"]);
+        let with = |members: [usize; 2]| Rollout { together: members.map(node).into(), ..affecting(10) };
+        assert_eq!(planned(TWO_RINGS, &with([1, 2]), &[]), ["a: 5", "b: 126", "others: 034789"]);
+        assert_eq!(planned(TWO_RINGS, &with([1, 9]), &[]), ["a: 5", "b: 26", "others: 0134789"]);
     }
 }

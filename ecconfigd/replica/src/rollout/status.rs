@@ -1,280 +1,254 @@
-//! What users see of a revision in a subcluster with rollouts.
+//! What users see of a revision in a subcluster, and of its stops. All of it blocks.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use ec_wire::name_lists::with_commas;
+use ec_wire::text::printable;
 use ec_wire::units::HumanDuration;
 use ec_wire::verdict::RunningCommit;
-use ec_wire::{RolloutRing, RolloutStage, SubclusterRollout};
+use ec_wire::{RolloutRing, RolloutStage, StopCause, SubclusterRollout};
 
-use super::blame::Case;
-use super::confirm::{self, confirm_within};
-use super::step::is_blocked;
-use super::timers::hold_end_ms;
-use super::{affected_nodes, corrections, stop_reasons};
-use crate::entry::{Head, Phase, RepoName, RevertRecord, RevisionRecord, Rollout};
-use crate::error::{Error, Result};
-use crate::revisions::changes::undone_during_pause;
-use crate::revisions::history::{counts_at, open_changes, why_reverted};
-use crate::revisions::undoing;
+use super::confirm::waiting_in;
+use super::subcluster::revision_in;
+use crate::entry::{Cause, NodeName, RepoName, Revisions, Rollout, Stop, oldest};
+use crate::error::Result;
+use crate::revisions::history::why_reverted;
+use crate::revisions::undoing::why_undone;
 use crate::state::{State, View};
 
-/// The state of a revision in the subclusters that get it: in those with rollouts, and in all if it is one of `global`,
-/// was reverted, or a revert waits for an operator. Also in those where it has failed and was corrected. Blocks.
-pub fn stages(
+/// The state of a revision in the subclusters that get it: in those with rollouts, and in all if it is one of `global`, or was
+/// reverted or replaced.
+pub(crate) fn stages(
     state: &State,
     view: &View,
     repo: &RepoName,
     revision: u64,
 ) -> Result<BTreeMap<RepoName, SubclusterRollout>> {
     // Once for all: it reads many records after an old revision.
-    let reverted = match why_reverted(state, view, repo, revision).map_err(Error::internal)? {
-        Some(why) => Some(stop_reasons::expand(state, view, repo, revision, why)?),
-        None => undoing::why_undone(state, view, repo, revision)?,
+    let reverted = match why_reverted(state, view, repo, revision)? {
+        Some(why) => Some(why),
+        None => why_undone(state, view, repo, revision)?,
     };
-    let concerned = view.targets.keys().filter(|name| repo.is_global() || *name == repo);
-    let is_special = |name| reverted.is_some() || obstacle(view, name).is_some();
-    let shown = concerned.filter(|name| repo.is_global() || is_special(name) || view.rollouts.contains_key(*name));
     let mut stages = BTreeMap::new();
-    for name in shown {
-        let newest = view.rollouts.get(name).and_then(|record| record.newest.as_ref());
-        let stopped =
-            newest.filter(|rollout| matches!(rollout.phase, Phase::Stopped { .. }) && rollout.brings(repo, revision));
-        let is_spared = match stopped {
-            Some(rollout) if !counts_at(state, view, repo, revision, rollout.range(repo).1)? => true,
-            Some(rollout) => reverted.is_none() && begins_again(state, view, name, rollout, (repo, revision))?,
-            None => false,
+    for name in view.targets.keys().filter(|name| repo.is_global() || *name == repo) {
+        let case = Case { state, view, name, repo, revision };
+        let stage = match &reverted {
+            Some(why) => case.stage(RolloutStage::Reverted, Some(why.clone())),
+            None => case.unreverted()?,
         };
-        let mut stage = status(view, name, repo, revision, reverted.clone(), is_spared);
-        if matches!(stage.state, RolloutStage::Running | RolloutStage::Paused)
-            && let Some(rollout) = newest
-        {
-            let changes = open_changes(state, view, repo, rollout.range(repo)).map_err(Error::internal)?;
-            stage.changes = changes.iter().map(|change| change.revision).collect();
-            stage.unconfirmed =
-                stage.changes.iter().copied().filter(|change| confirm_within(view, repo, *change).is_some()).collect();
-            stage.from = Some(rollout.range(repo).0);
+        if repo.is_global() || !stage.at_once || stage.state != RolloutStage::Done {
+            stages.insert(name.clone(), stage);
         }
-        if stage.state == RolloutStage::Waiting && undone_during_pause(state, view, name, repo, revision)?.is_some() {
-            let reason = Some("it reverts a paused commit, and needs no rollout".to_owned());
-            stage = SubclusterRollout { state: RolloutStage::Done, reason, behind: None, blocked: false, ..stage };
-        }
-        if let Some(rollout) = newest.filter(|rollout| rollout.is_running()) {
-            add_running(&mut stage, &Case { state, view, subcluster: name, rollout })?;
-        }
-        stages.insert(name.clone(), stage);
-    }
-    if reverted.is_none() {
-        stages.extend(corrections::stages(state, view, repo, revision)?);
     }
     Ok(stages)
 }
 
-/// Adds the commits of the running rollout to a stage that belongs to it, or is queued behind it.
-fn add_running(stage: &mut SubclusterRollout, case: &Case<'_>) -> Result<()> {
-    let Case { state, view, rollout, .. } = *case;
-    let is_queued = stage.state == RolloutStage::Waiting && case.why_replaced()?.is_none();
-    if !is_queued && !matches!(stage.state, RolloutStage::Running | RolloutStage::Paused) {
-        return Ok(());
-    }
-    for repo in rollout.target.repos.keys() {
-        for RevisionRecord { revision, author, .. } in open_changes(state, view, repo, rollout.range(repo))? {
-            stage.running.push(RunningCommit { repo: repo.to_string(), revision, author, own: false });
-        }
-    }
-    if is_queued && rollout.phase == Phase::Running {
-        let whole_hold = HumanDuration::from_millis(rollout.rings[rollout.active() - 1].hold_ms);
-        stage.ahead_hold_left = Some(hold_left(view, rollout).unwrap_or(whole_hold));
-    }
-    Ok(())
-}
-
-/// Whether the next rollout brings a revision that was not reverted when its rollout stopped.
-fn begins_again(
-    state: &State,
-    view: &View,
-    subcluster: &RepoName,
-    stopped: &Rollout,
-    (repo, revision): (&RepoName, u64),
-) -> Result<bool> {
-    let is_owed = view.reverts.reverts.iter().any(|revert| revert.includes(repo, revision));
-    let is_behind = view.targets[subcluster].record.repos != view.target_heads(subcluster);
-    let undone = undoing::undone_later(state, view, repo, stopped.range(repo))?;
-    Ok(is_behind && !is_owed && undone.iter().all(|(undone, _)| *undone != revision))
-}
-
-/// `reverted` says why the cluster has reverted the revision, or which user has.
-/// `is_spared`: its rollout has stopped, but that has not reverted it.
-fn status(
-    view: &View,
-    subcluster: &RepoName,
-    repo: &RepoName,
+/// A revision in one subcluster.
+struct Case<'a> {
+    state: &'a State,
+    view: &'a View,
+    name: &'a RepoName,
+    repo: &'a RepoName,
     revision: u64,
-    reverted: Option<String>,
-    is_spared: bool,
-) -> SubclusterRollout {
-    let owed = view
-        .reverts
-        .reverts
-        .iter()
-        .filter(|revert| revert.includes(repo, revision))
-        .find_map(why_blocked)
-        .filter(|_| reverted.is_none());
-    let Some(record) = view.rollouts.get(subcluster) else {
-        // All nodes get a revision at once.
-        let (state, rings) = match reverted {
-            Some(_) => (RolloutStage::Reverted, Vec::new()),
-            None if owed.is_some() => (RolloutStage::Stopped, vec![all_nodes(view, subcluster)]),
-            None => (RolloutStage::Done, vec![all_nodes(view, subcluster)]),
-        };
-        let blocked = owed.is_some();
-        let reason = reverted.or(owed).or_else(|| obstacle(view, subcluster));
-        let subcluster = subcluster.to_string();
-        return SubclusterRollout {
-            subcluster,
-            state,
-            reason,
-            behind: None,
-            blocked,
-            at_once: true,
-            rings,
-            hold_left: None,
-            changes: Vec::new(),
-            unconfirmed: Vec::new(),
-            from: None,
-            corrected_by: None,
-            running: Vec::new(),
-            ahead_hold_left: None,
-        };
-    };
-    let newest = record.newest.as_ref();
-    // The next rollout brings a revision together with its revert.
-    let is_its = |rollout: &&Rollout| rollout.brings(repo, revision) && !(rollout.is_running() && reverted.is_some());
-    let its = newest.filter(is_its).filter(|_| !is_spared);
-    let everywhere = view.targets.get(subcluster).and_then(|target| target.record.repos.get(repo));
-    let is_everywhere = everywhere.is_some_and(|head: &Head| head.revision >= revision);
-    let joined = its.and_then(|rollout| affected_nodes::describe(affected_nodes::of(view, subcluster, rollout)?));
-    let (stage, reason) = match (its.map(|rollout| &rollout.phase), reverted) {
-        (Some(Phase::Running), _) => {
-            (RolloutStage::Running, its.and_then(|rollout| awaited_elsewhere(view, rollout, repo)).or(joined))
+}
+
+impl Case<'_> {
+    fn stage(&self, state: RolloutStage, reason: Option<String>) -> SubclusterRollout {
+        let at_once = !self.view.rollouts.contains_key(self.name);
+        SubclusterRollout { reason, at_once, ..SubclusterRollout::new(self.name.to_string(), state) }
+    }
+
+    fn unreverted(&self) -> Result<SubclusterRollout> {
+        let mut stops = self.view.rollouts.get(self.name).into_iter().flat_map(|record| &record.stops);
+        if let Some(stop) = stops.find(|stop| stop.holds(self.repo, self.revision)) {
+            if stop.is_retried {
+                return self.waiting();
+            }
+            let shown = shown(self.state, self.name, stop, stop.reason())?;
+            return Ok(SubclusterRollout {
+                stop: Some(shown),
+                ..self.stage(RolloutStage::Stopped, Some(stop.reason()))
+            });
         }
-        (Some(Phase::Paused { by }), _) => (RolloutStage::Paused, Some(format!("{by} has paused it"))),
-        (Some(Phase::Stopped { why }), _) if is_blocked(view, subcluster) => {
-            (RolloutStage::Stopped, Some(obstacle(view, subcluster).unwrap_or_else(|| why.clone())))
+        // The revert of a correction gives the failed revision another try.
+        if let Some(replacement) = self.state.replacement(self.name, self.repo, self.revision)?
+            && why_undone(self.state, self.view, self.repo, replacement.by)?.is_none()
+        {
+            let reason = format!("{}; the nodes get its correction r{} instead", replacement.reason, replacement.by);
+            return Ok(SubclusterRollout {
+                corrected_by: Some(replacement.by),
+                ..self.stage(RolloutStage::Replaced, Some(reason))
+            });
         }
-        (Some(Phase::Stopped { why }), _) => (RolloutStage::Reverted, Some(why.clone())),
-        (_, Some(why)) => (RolloutStage::Reverted, Some(why)),
-        _ if is_everywhere && owed.is_some() => (RolloutStage::Stopped, owed),
-        _ if is_everywhere => (RolloutStage::Done, joined),
-        _ => (RolloutStage::Waiting, waits_for(view, subcluster, newest)),
+        let is_stable = self.revision <= revision_in(&self.view.targets[self.name].record.repos, self.repo);
+        match self.view.rollout(self.name) {
+            Some(rollout) if rollout.revisions().contains(&(self.repo.clone(), self.revision)) => self.running(rollout),
+            _ if is_stable => Ok(self.done()),
+            Some(rollout) if self.revision <= revision_in(&rollout.to, self.repo) => self.running(rollout),
+            _ => self.waiting(),
+        }
+    }
+
+    fn done(&self) -> SubclusterRollout {
+        let mut stage = self.stage(RolloutStage::Done, None);
+        if stage.at_once {
+            let nodes = self.view.nodes.values().filter(|node| node.subcluster == *self.name);
+            let nodes = nodes.map(|node| node.name.to_string()).collect();
+            stage.rings =
+                vec![RolloutRing { name: "all".into(), reached: true, hold: HumanDuration::default(), nodes }];
+        }
+        stage
+    }
+
+    fn running(&self, rollout: &Rollout) -> Result<SubclusterRollout> {
+        let mut stage = match &rollout.paused_by {
+            Some(by) => self.stage(RolloutStage::Paused, Some(format!("{by} has paused it"))),
+            None => self.stage(RolloutStage::Running, remarks(rollout)),
+        };
+        for (at, ring) in rollout.rings.iter().enumerate() {
+            stage.rings.push(RolloutRing {
+                name: ring.name.clone(),
+                reached: at <= rollout.newest(),
+                hold: HumanDuration::from_millis(ring.hold_ms),
+                nodes: ring.nodes.iter().map(ToString::to_string).collect(),
+            });
+        }
+        let revisions = rollout.revisions();
+        stage.hold_left = self.hold_left(rollout);
+        stage.changes = revisions.iter().filter(|(repo, _)| repo == self.repo).map(|(_, revision)| *revision).collect();
+        stage.unconfirmed = stage.changes.clone();
+        stage.unconfirmed.retain(|change| waiting_in(self.view, self.repo, *change).is_some());
+        stage.from = stage.changes.first().map(|oldest| oldest - 1);
+        stage.running = commits(self.state, &revisions)?;
+        Ok(stage)
+    }
+
+    fn waiting(&self) -> Result<SubclusterRollout> {
+        let mut stage = self.stage(RolloutStage::Waiting, None);
+        if let Some(rollout) = self.view.rollout(self.name) {
+            let revisions = rollout.revisions();
+            let newest: BTreeMap<&RepoName, u64> = revisions.iter().map(|(repo, revision)| (repo, *revision)).collect();
+            let names: Vec<String> = newest.iter().map(|(repo, revision)| format!("{repo} {revision}")).collect();
+            stage.reason = Some(format!("the rollout of {} comes first", names.join(", ")));
+            stage.behind = newest.get(self.repo).copied();
+            // Until the leader has compared it, the revision may restart that rollout.
+            if self.revision <= revision_in(&rollout.compared, self.repo) {
+                stage.running = commits(self.state, &revisions)?;
+                let whole_hold = HumanDuration::from_millis(rollout.rings[rollout.newest()].hold_ms);
+                stage.ahead_hold_left =
+                    rollout.paused_by.is_none().then(|| self.hold_left(rollout).unwrap_or(whole_hold));
+            }
+        }
+        if let Some(repo) = self.view.frozen(self.name).first() {
+            stage.reason = Some(format!("{repo} is in CONFLICT until `eccfg subcluster thaw {repo}`"));
+        }
+        Ok(stage)
+    }
+
+    fn hold_left(&self, rollout: &Rollout) -> Option<HumanDuration> {
+        let left_ms = rollout.hold_end_ms()?.saturating_sub(self.view.clock_now_ms());
+        Some(HumanDuration::from_secs(left_ms.div_ceil(1000)))
+    }
+}
+
+/// Names the borrowed nodes, and the services that no node can test.
+fn remarks(rollout: &Rollout) -> Option<String> {
+    let ring = &rollout.rings[0].name;
+    let mut remarks = Vec::new();
+    for (service, node) in rollout.borrowed.iter() {
+        let service = printable(service);
+        remarks.push(format!("no node of the ring {ring} can test the change of {service}, so {node} joins it"));
+    }
+    for (service, nodes) in rollout.subjects().by_service() {
+        if nodes.iter().all(|node| rollout.excused.contains(service, node)) {
+            remarks.push(format!("the change of {} is untested, because no node can try it", printable(service)));
+        }
+    }
+    (!remarks.is_empty()).then(|| remarks.join("; "))
+}
+
+fn commits(state: &State, revisions: &Revisions) -> Result<Vec<RunningCommit>> {
+    let mut commits = Vec::new();
+    for (repo, revision) in revisions {
+        let author = state.revision(repo, *revision)?.map(|record| record.author).unwrap_or_default();
+        commits.push(RunningCommit { repo: repo.to_string(), revision: *revision, author, own: false });
+    }
+    Ok(commits)
+}
+
+/// Returns the stops of all subclusters. Their reasons quote the output of nodes only if `may_quote`.
+pub(crate) fn stops(state: &State, view: &View, may_quote: bool) -> Result<Vec<ec_wire::Stop>> {
+    let mut all = Vec::new();
+    for (name, record) in view.rollouts.iter() {
+        for stop in &record.stops {
+            all.push(shown(state, name, stop, if may_quote { stop.reason() } else { stop.summary() })?);
+        }
+    }
+    Ok(all)
+}
+
+fn shown(state: &State, subcluster: &RepoName, stop: &Stop, reason: String) -> Result<ec_wire::Stop> {
+    let commits = commits(state, &stop.revisions)?;
+    let suspect = stop.suspects.last().or(stop.revisions.last());
+    let is_suspect = |commit: &&RunningCommit| {
+        suspect.is_some_and(|(repo, revision)| repo.as_str() == commit.repo && *revision == commit.revision)
     };
-    let rings = its.map(|rollout| rings(view, subcluster, rollout)).unwrap_or_default();
-    let running = newest.filter(|rollout| stage == RolloutStage::Waiting && rollout.is_running());
-    let behind = running.map(|rollout| rollout.range(repo)).filter(|(after, upto)| after < upto).map(|(_, upto)| upto);
-    let is_over = matches!(stage, RolloutStage::Done | RolloutStage::Reverted);
-    let blocked = !is_over && obstacle(view, subcluster).is_some();
-    SubclusterRollout {
+    let RunningCommit { repo, revision, author, .. } = commits.iter().find(is_suspect).cloned().unwrap_or_default();
+    let cause = match stop.cause {
+        Cause::Failed { .. } | Cause::Unproven { .. } => StopCause::Failed,
+        Cause::Silence { .. } => StopCause::Silence,
+        Cause::Reverted { .. } => StopCause::Reverted,
+        Cause::Aborted { .. } => StopCause::Aborted,
+        Cause::Unconfirmed { .. } | Cause::CutOff { .. } => StopCause::Unconfirmed,
+        Cause::Upgrade => StopCause::Upgrade,
+    };
+    Ok(ec_wire::Stop {
         subcluster: subcluster.to_string(),
-        state: stage,
+        repo,
+        revision,
+        author,
+        cause,
         reason,
-        behind,
-        blocked,
-        at_once: false,
-        rings,
-        hold_left: its.filter(|rollout| rollout.is_running()).and_then(|rollout| hold_left(view, rollout)),
-        changes: Vec::new(),
-        unconfirmed: Vec::new(),
-        from: None,
-        corrected_by: None,
-        running: Vec::new(),
-        ahead_hold_left: None,
+        failed: stop.failures.iter().map(|failure| failure.node.to_string()).collect(),
+        pinned: describe_pins(stop),
+        commits,
+        returning: stop.returning.is_some(),
+    })
+}
+
+/// Such as `nginx stays at r7 on all nodes`.
+fn describe_pins(stop: &Stop) -> String {
+    if stop.pins.is_empty() {
+        return "no node gets the change".to_owned();
     }
-}
-
-/// Names the commit to the other repository for whose confirmation a rollout waits.
-fn awaited_elsewhere(view: &View, rollout: &Rollout, repo: &RepoName) -> Option<String> {
-    let awaited = confirm::owed_by_last_ring(view, rollout).filter(|awaited| !awaited.revisions.contains_key(repo))?;
-    Some(format!("its end waits for the confirmation of {}", confirm::describe(awaited)))
-}
-
-fn hold_left(view: &View, rollout: &Rollout) -> Option<HumanDuration> {
-    let left_ms = hold_end_ms(rollout)?.saturating_sub(view.clock_now_ms());
-    Some(HumanDuration::from_secs(left_ms.div_ceil(1000)))
-}
-
-/// Why the revert waits that blocks a subcluster.
-fn obstacle(view: &View, subcluster: &RepoName) -> Option<String> {
-    let concerns = |revert: &&RevertRecord| revert.ranges.keys().any(|repo| repo == subcluster || repo.is_global());
-    view.reverts.reverts.iter().filter(concerns).find_map(why_blocked)
-}
-
-/// Why a revert waits for an operator, and what to do. `None` if it does not.
-pub fn why_blocked(revert: &RevertRecord) -> Option<String> {
-    let obstacle = &revert.obstacle.as_ref()?.why;
-    let name = |(repo, (after, upto)): (&RepoName, &(u64, u64))| match upto - after {
-        1 => format!("r{upto} of {repo}"),
-        _ => format!("r{} to r{upto} of {repo}", after + 1),
-    };
-    let revisions = revert.ranges.iter().map(name).collect::<Vec<_>>().join(" and ");
-    let why = &revert.why;
-    Some(format!(
-        "{revisions} cannot be reverted: {obstacle}. Fix it with a commit, then `eccfg rollout resume`. {why}"
-    ))
-}
-
-fn waits_for(view: &View, subcluster: &RepoName, newest: Option<&Rollout>) -> Option<String> {
-    if let Some(why) = obstacle(view, subcluster) {
-        return Some(why);
+    let subjects = stop.pins.subjects();
+    let services: Vec<String> = subjects.by_service().map(|(service, _)| printable(service)).collect();
+    let verb = if services.len() == 1 { "stays" } else { "stay" };
+    let mut revisions = Vec::new();
+    for (repo, head) in oldest(stop.pins.iter().map(|(_, _, pin)| pin)) {
+        let of = if repo.is_global() { " of global" } else { "" };
+        revisions.push(format!("r{}{of}", head.revision));
     }
-    if let Some(repo) = view.frozen(subcluster).first() {
-        return Some(format!("{repo} is in CONFLICT until `eccfg subcluster thaw {repo}`"));
-    }
-    if let Some(by) = view.carried_pause(subcluster) {
-        return Some(format!("{by} has paused the rollouts until `eccfg rollout resume --repo {subcluster}`"));
-    }
-    let running = newest.filter(|rollout| rollout.is_running())?;
-    let bringing = running.target.repos.iter().filter(|(repo, head)| running.brings(repo, head.revision));
-    let revisions: Vec<String> = bringing.map(|(repo, head)| format!("{repo} {}", head.revision)).collect();
-    Some(format!("the rollout of {} comes first", revisions.join(", ")))
+    let nodes: BTreeSet<NodeName> = subjects.nodes();
+    let names: Vec<&str> = nodes.iter().map(NodeName::as_str).collect();
+    let place = if stop.is_local || names.len() == 1 { with_commas(&names) } else { "all nodes".to_owned() };
+    format!("{} {verb} at {} on {place}", with_commas(&services), revisions.join(" and "))
 }
 
-/// The only ring of a subcluster without a policy.
-fn all_nodes(view: &View, subcluster: &RepoName) -> RolloutRing {
-    let nodes = view.nodes.values().filter(|node| node.subcluster == *subcluster);
-    let nodes = nodes.map(|node| node.name.to_string()).collect();
-    RolloutRing { name: "all".into(), reached: true, hold: HumanDuration::default(), nodes }
-}
-
-fn rings(view: &View, subcluster: &RepoName, rollout: &Rollout) -> Vec<RolloutRing> {
-    let shown = rollout.rings.iter().enumerate().map(|(index, ring)| RolloutRing {
-        name: ring.name.clone(),
-        reached: index < rollout.active(),
-        hold: HumanDuration::from_millis(ring.hold_ms),
-        nodes: Vec::new(),
-    });
-    let mut rings: Vec<RolloutRing> = shown.collect();
-    for node in view.nodes.values().filter(|node| node.subcluster == *subcluster) {
-        rings[rollout.ring_of(&node.name)].nodes.push(node.name.to_string());
-    }
-    rings
-}
-
-/// Numbers for metrics.
+/// Numbers of subclusters, for metrics.
 #[derive(Debug, Default)]
 pub(crate) struct Figures {
     pub(crate) running: i64,
     pub(crate) stopped: i64,
-    pub(crate) blocked_reverts: i64,
 }
 
 impl Figures {
     pub(crate) fn of(view: &View) -> Self {
         let mut figures = Self::default();
-        for rollout in view.rollouts.values().filter_map(|record| record.newest.as_ref()) {
-            figures.running += i64::from(rollout.is_running());
-            figures.stopped += i64::from(matches!(rollout.phase, Phase::Stopped { .. }));
+        for record in view.rollouts.values() {
+            figures.running += i64::from(record.running.is_some());
+            figures.stopped += i64::from(!record.stops.is_empty());
         }
-        let blocked = view.reverts.reverts.iter().filter(|revert| revert.obstacle.is_some());
-        figures.blocked_reverts = blocked.map(|_| 1).sum();
         figures
     }
 }

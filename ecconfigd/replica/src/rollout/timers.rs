@@ -1,68 +1,72 @@
-//! What a node has to know beside its target: when to take it back by itself, how long to watch it, and what stays.
+//! What a node has to know beside its target: when to roll it back by itself, and how long to watch it.
 
-use ec_wire::changes::Assignment;
 use ec_wire::{AgentTarget, Timers, Unconfirmed};
 
-use super::carried;
-use super::confirm::has_begun;
-use crate::entry::{NodeName, Phase, RepoName, Rollout};
-use crate::revisions::trees::Heads;
+use super::subcluster::revision_in;
+use crate::entry::{Deadline, Heads, NodeName, RepoName, Rollout, RolloutsRecord, pins_on};
 use crate::state::View;
 
 /// The hold that nodes get during a pause: a year.
 const PAUSED_HOLD_MS: u64 = 365 * 24 * 60 * 60 * 1000;
 
 /// The target of a node at a time of the cluster clock. The timers at 0 change only with the records.
-pub(crate) fn assignment(view: &View, subcluster: &RepoName, node: &NodeName, clock_ms: u64) -> Option<Assignment> {
+pub(crate) fn assignment(view: &View, subcluster: &RepoName, node: &NodeName, clock_ms: u64) -> Option<AgentTarget> {
     let target = view.targets_of(subcluster)?.of(node);
-    let staying = carried::staying_on(view, subcluster, node);
-    let reached = staying.map(|staying| &staying.reached);
-    let runs =
-        reached.filter(|reached| carried::is_beyond(reached, &target.record.repos)).unwrap_or(&target.record.repos);
-    let timers = timers(view, subcluster, node, &target.record.repos, runs, clock_ms);
-    let staying = staying.map(|staying| staying.services.clone()).unwrap_or_default();
-    Some(Assignment { timed: AgentTarget { target: target.api(), timers }, staying })
+    let mut timers = Timers::default();
+    if let Some(record) = view.rollouts.get(subcluster) {
+        timers.unconfirmed = unconfirmed(record, &target.record.repos, clock_ms);
+    }
+    if let Some(rollout) = view.rollout(subcluster).filter(|rollout| rollout.has_reached(node)) {
+        timers.in_rings = true;
+        if rollout.ring_of(node) == rollout.newest() {
+            timers.hold_ms = hold_left_ms(rollout, clock_ms);
+        }
+    }
+    Some(AgentTarget { target: target.api(), timers })
 }
 
-/// `runs` are the latest revisions that a service of the node may run with this target.
-fn timers(view: &View, subcluster: &RepoName, node: &NodeName, target: &Heads, runs: &Heads, clock_ms: u64) -> Timers {
-    let mut unconfirmed = Vec::new();
-    let mut add = |heads: &Heads, repo: &RepoName, revision: u64, remaining_ms: Option<u64>| {
-        if heads.get(repo).is_some_and(|head| revision <= head.revision) {
-            unconfirmed.push(Unconfirmed { repo: repo.to_string(), revision, remaining_ms });
+/// The same for an agent of the previous release, which would ignore pins. It gets the stable revisions, and none while it has a
+/// pin.
+pub(crate) fn stable_assignment(
+    view: &View,
+    subcluster: &RepoName,
+    node: &NodeName,
+    clock_ms: u64,
+) -> Option<AgentTarget> {
+    let stable = view.targets.get(subcluster)?;
+    let mut timers = Timers::default();
+    if let Some(record) = view.rollouts.get(subcluster) {
+        if !pins_on(record.stops_in_force(false), node, &stable.record.repos).is_empty() {
+            return None;
         }
-    };
-    for confirmation in view.reverts.confirmations.iter().filter(|found| has_begun(view, found)) {
-        let deadline = confirmation.deadline_clock_ms.filter(|_| !confirmation.is_paused());
-        let remaining_ms = deadline.map(|deadline| deadline.saturating_sub(clock_ms));
-        confirmation.revisions.iter().for_each(|(repo, revision)| add(runs, repo, *revision, remaining_ms));
+        timers.unconfirmed = unconfirmed(record, &stable.record.repos, clock_ms);
     }
-    // Until its revert is committed, a revision must not look like one that was confirmed.
-    for (repo, (after, upto)) in view.reverts.reverts.iter().flat_map(|revert| &revert.ranges) {
-        (after + 1..=*upto).for_each(|revision| add(target, repo, revision, Some(0)));
+    Some(AgentTarget { target: stable.api(), timers })
+}
+
+/// Before the time of a commit begins, a node that reaches no leader has all of it.
+fn unconfirmed(record: &RolloutsRecord, target: &Heads, clock_ms: u64) -> Vec<Unconfirmed> {
+    let mut listed = Vec::new();
+    for confirmation in record.waiting() {
+        let remaining_ms = (confirmation.deadline != Deadline::Paused).then(|| confirmation.left_ms(clock_ms));
+        for (repo, revision) in &confirmation.revisions {
+            if *revision <= revision_in(target, repo) {
+                listed.push(Unconfirmed { repo: repo.to_string(), revision: *revision, remaining_ms });
+            }
+        }
     }
-    let rollout = view.rollouts.get(subcluster).and_then(|record| record.running());
-    let rollout = rollout.filter(|rollout| rollout.ring_of(node) < rollout.active());
-    let holding = rollout.filter(|rollout| rollout.ring_of(node) + 1 == rollout.active());
-    let hold_ms = holding.and_then(|rollout| hold_left_ms(rollout, clock_ms));
-    Timers { unconfirmed, in_rings: rollout.is_some(), hold_ms }
+    listed
 }
 
 /// Before the hold begins, all of it is left. A service that fails at once keeps it from ever beginning, and its node
 /// has to know that this counts.
 fn hold_left_ms(rollout: &Rollout, clock_ms: u64) -> Option<u64> {
-    if matches!(rollout.phase, Phase::Paused { .. }) {
+    if rollout.paused_by.is_some() {
         return Some(PAUSED_HOLD_MS);
     }
-    if let Some(end_ms) = hold_end_ms(rollout) {
+    if let Some(end_ms) = rollout.hold_end_ms() {
         return Some(end_ms.saturating_sub(clock_ms));
     }
-    let hold_ms = rollout.rings.get(rollout.active().checked_sub(1)?)?.hold_ms;
+    let hold_ms = rollout.rings[rollout.newest()].hold_ms;
     (hold_ms > 0).then_some(hold_ms)
-}
-
-/// When the hold of the newest ring ends, on the cluster clock. `None` until the ring is healthy.
-pub(super) fn hold_end_ms(rollout: &Rollout) -> Option<u64> {
-    let ring = rollout.rings.get(rollout.active().checked_sub(1)?)?;
-    Some(rollout.healthy_clock_ms?.saturating_add(ring.hold_ms))
 }

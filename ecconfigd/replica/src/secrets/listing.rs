@@ -205,14 +205,10 @@ impl Secrets<'_> {
         Ok(found)
     }
 
-    /// The versions that `main`, a target or a pin names, that a node may have, or that a revert by the cluster could bring back.
+    /// The versions that `main`, a target or a pin names, that a node may have, or that a missed confirmation could bring back.
     pub(super) fn in_use(self, view: &View, repo: &RepoName) -> Result<BTreeSet<SecretId>> {
-        let targets = view.targets.values().chain(view.ahead.values().map(|ahead| &ahead.target));
-        let heads = targets.filter_map(|target| target.record.repos.get(repo).copied()).chain(view.head(repo));
-        let pinned = view.stops.values().flat_map(|stops| stops.heads_in(repo));
-        let mut revisions: BTreeSet<u64> = heads.chain(pinned).map(|head| head.revision).collect();
-        let open = revisions::revertible(self.core.replicated().state(), view, repo, repo)?;
-        revisions.extend(open.into_iter().map(|revision| revision - 1));
+        let live = view.targets.keys().flat_map(|subcluster| view.live_heads(subcluster, repo).into_keys());
+        let revisions: BTreeSet<u64> = live.chain(view.head(repo).map(|head| head.revision)).collect();
         let mut found = BTreeSet::new();
         for revision in revisions {
             found.extend(self.references(view, repo, revision)?.iter().map(|secret| SecretId::of(repo, secret)));

@@ -4,7 +4,8 @@ use repos::TreeChange;
 
 use super::*;
 use crate::core::tests::{name, put, reopened, request, started};
-use crate::entry::Stop;
+use crate::entry::{Cause, Stop};
+use crate::in_process::set_stops;
 
 const REFERENCE: &str = ".secrets/pw.ref.toml";
 
@@ -33,10 +34,16 @@ async fn with_pin(data: &std::path::Path) -> Core {
     commit(&core, changes).await;
     let pin = [(name("default"), core.repos().head(&name("default")).unwrap())].into();
     commit(&core, vec![reference("b", r#"["web", "db"]"#)]).await;
-    let stops = vec![Stop { pins: [(node(), [("web".to_owned(), pin)].into())].into() }];
-    let op = Op::SetStops { subcluster: name("default"), expected: 0, stops };
-    core.replicated().propose_simple(&Actor::Server, op, "subcluster", "default").await.unwrap();
+    let mut stop = Stop::new(Cause::Upgrade, [(name("default"), 2)].into());
+    stop.pins.hold("web", &node(), &pin);
+    replace_stops(&core, &[stop]).await;
     core
+}
+
+async fn replace_stops(core: &Core, stops: &[Stop]) {
+    while let Some(op) = set_stops(&core.view(), &name("default"), stops) {
+        core.replicated().propose_simple(&Actor::Server, op, "subcluster", "default").await.unwrap();
+    }
 }
 
 fn permit(core: &Core, service: &str, digit: &str) -> std::result::Result<String, String> {
@@ -85,7 +92,7 @@ async fn value_of_a_pin_stays_lost_although_the_secret_is_set_again() {
 
     let held = vec![ec_wire::HeldSecret { name: "pw".into(), version: version("a") }];
     assert_eq!(core.secrets().lost(node(), held.clone()).await.unwrap(), held);
-    propose(Op::SetStops { subcluster: name("default"), expected: 1, stops: Vec::new() }).await.unwrap();
+    replace_stops(&core, &[]).await;
     assert_eq!(core.secrets().lost(node(), held).await.unwrap(), []);
     core.shutdown().await;
 }

@@ -3,12 +3,12 @@
 use ec_wire::text::names;
 use repos::Oid;
 
-use super::standing::changes_source;
+use super::standing::{changes_source, is_taken_back};
 use crate::entry::{DeploymentRecord, RepoName, RevisionRecord};
 use crate::error::Result;
 use crate::request::Deployment;
 use crate::revisions;
-use crate::rollout;
+use crate::revisions::history::open_changes;
 use crate::state::{State, View};
 
 /// A commit is looked for among so many deployments.
@@ -26,6 +26,7 @@ pub(crate) struct History<'a> {
 pub(super) enum Flaw {
     NotDeployed,
     Reverted,
+    Pinned,
     /// The revision and the author of a later direct commit.
     ChangedBy(u64, String),
     /// This revision awaits its confirmation.
@@ -41,6 +42,7 @@ impl Flaw {
         match self {
             Self::NotDeployed => "it was not deployed there".to_owned(),
             Self::Reverted => "the cluster has reverted it there".to_owned(),
+            Self::Pinned => "its rollout has stopped there".to_owned(),
             Self::ChangedBy(revision, author) => {
                 format!("the direct commit r{revision} by {author} has changed its files there")
             }
@@ -63,7 +65,7 @@ impl Flaw {
             Self::Unconfirmed(revision) => format!("test it there, then run `eccfg confirm {revision} --repo {repo}`"),
             Self::Absent(_) => "start these nodes, or accept their absence with --allow-absent".to_owned(),
             Self::Replaced => "run the job of the newest commit".to_owned(),
-            Self::NotDeployed | Self::Reverted | Self::ChangedBy(..) | Self::NotAccepted => {
+            Self::NotDeployed | Self::Reverted | Self::Pinned | Self::ChangedBy(..) | Self::NotAccepted => {
                 format!("deploy this commit to {repo} first")
             }
         }
@@ -98,11 +100,15 @@ impl<'a> History<'a> {
     }
 
     fn flaw(&self, record: &DeploymentRecord, allows_absent: bool) -> Result<Option<Flaw>> {
-        if rollout::is_taken_back(self.state, self.view, self.repo, record)? {
+        if is_taken_back(self.state, self.view, self.repo, record)? {
             return Ok(Some(Flaw::Reverted));
         }
+        let mut stops = self.view.rollouts.values().flat_map(|rollouts| &rollouts.stops);
+        if stops.any(|stop| stop.holds(self.repo, record.brought_by)) {
+            return Ok(Some(Flaw::Pinned));
+        }
         // Any direct commit may be the repair of what the deployment has broken.
-        let later = rollout::changes_after(self.state, self.view, self.repo, record.head.revision)?;
+        let later = open_changes(self.state, self.view, self.repo, (record.head.revision, u64::MAX))?;
         if let Some(direct) = later.iter().find(|later| changes_source(later) && !self.is_deployment(later)) {
             return Ok(Some(Flaw::ChangedBy(direct.revision, direct.author.clone())));
         }
@@ -116,8 +122,8 @@ impl<'a> History<'a> {
         if self.deployments.first() != Some(record) {
             return Ok(Some(Flaw::Replaced));
         }
-        let awaited = self.view.reverts.confirmations.iter().find_map(|waiting| waiting.revisions.get(self.repo));
-        Ok(Some(awaited.copied().map_or(Flaw::NotAccepted, Flaw::Unconfirmed)))
+        let awaited = self.view.unconfirmed_revisions(self.repo).next();
+        Ok(Some(awaited.map_or(Flaw::NotAccepted, Flaw::Unconfirmed)))
     }
 
     /// Returns the revisions in which users have changed files of the source since the last healthy deployment, oldest

@@ -9,7 +9,7 @@ use super::owned::{differences, is_owned};
 use crate::entry::{DeploymentRecord, Head, RepoName, RevisionRecord, SourceRecord, rfc3339};
 use crate::error::{Error, Result};
 use crate::revisions;
-use crate::rollout;
+use crate::revisions::history::{open_changes, why_reverted};
 use crate::state::{State, View};
 
 pub(crate) struct Standing {
@@ -43,7 +43,7 @@ impl Standing {
         };
 
         while let Some(record) = &standing.current
-            && rollout::is_taken_back(state, view, repo, record)?
+            && is_taken_back(state, view, repo, record)?
         {
             let earlier = state.deployment_before(repo, record)?;
             standing.reverted.extend(std::mem::replace(&mut standing.current, earlier));
@@ -57,7 +57,7 @@ impl Standing {
         // The revert of a deployment restores the direct commits before it.
         let oldest = standing.current.as_ref().or(standing.reverted.last());
         let since = oldest.map_or(deployed, |record| record.head.revision);
-        standing.direct_commits = rollout::changes_after(state, view, repo, since)?;
+        standing.direct_commits = open_changes(state, view, repo, (since, u64::MAX))?;
         standing.direct_commits.retain(changes_source);
         Ok(standing)
     }
@@ -101,6 +101,11 @@ impl Standing {
             ..SourceStatus::default()
         }
     }
+}
+
+/// Whether the cluster has reverted a deployment, as it did up to version 6.
+pub(super) fn is_taken_back(state: &State, view: &View, repo: &RepoName, record: &DeploymentRecord) -> Result<bool> {
+    Ok(why_reverted(state, view, repo, record.brought_by)?.is_some())
 }
 
 /// Whether a revision changes a file that the cluster does not own.

@@ -14,6 +14,7 @@ mod alerts;
 mod audit;
 mod authority;
 mod backup;
+mod before_pins;
 mod continuity;
 mod delegation;
 mod diagnosis;
@@ -164,6 +165,10 @@ impl HashedTable<'_> {
         self.inner.get(key)?.map(|value| decode(key, value.value())).transpose()
     }
 
+    fn contains(&self, key: &[u8]) -> Result<bool, StateError> {
+        Ok(self.inner.get(key)?.is_some())
+    }
+
     fn keys(&self, prefix: &[u8]) -> Result<Vec<Vec<u8>>, StateError> {
         scan_table(&self.inner, prefix, |key, _| Ok(key.to_vec()))
     }
@@ -273,7 +278,7 @@ struct Applying<'a, 't> {
     moved: BTreeSet<RepoName>,
     /// Subclusters that have had no rollouts before this entry.
     new_policies: BTreeSet<RepoName>,
-    /// A record of rollouts or reverts is newer than the entry expects, so it changes none of them.
+    /// A record of rollouts is newer than the entry expects, so it changes none of them.
     is_outdated: bool,
     /// Repositories whose pack was refused, and why. Later changes of them in this entry are refused, too.
     refused_packs: BTreeMap<RepoName, String>,
@@ -290,7 +295,9 @@ impl Applying<'_, '_> {
             self.table.put(keys::CLOCK, &clock)?;
         }
         let proposal = self.proposal;
-        self.is_outdated = proposal.ops.iter().any(|op| self.expects_older(op));
+        for op in &proposal.ops {
+            self.is_outdated |= self.expects_older(op)?;
+        }
         let mut outcomes = Vec::with_capacity(proposal.ops.len());
         for op in &proposal.ops {
             let description = self.describe_before(op)?;
@@ -352,10 +359,14 @@ impl Applying<'_, '_> {
             Op::Alerts(changes) => self.change_alerts(changes),
             Op::RecordCommand(command) => self.record_command(command),
             Op::SetRollout { subcluster, expected, record, target } => {
-                self.set_rollout(subcluster, *expected, record.as_deref(), target.as_ref())
+                self.set_old_rollout(subcluster, *expected, record.as_deref(), target.as_ref())
             }
             Op::SetReverts { expected, record } => self.set_reverts(*expected, record),
-            Op::SetStops { subcluster, expected, stops } => self.set_stops(subcluster, *expected, stops),
+            Op::SetRollouts { subcluster, expected, record, stable } => {
+                self.set_rollouts(subcluster, *expected, record.as_deref(), stable)
+            }
+            Op::PutReplacement { subcluster, record } => self.put_replacement(subcluster, record),
+            Op::Announce { announcement, is_withdrawn } => self.announce(announcement, *is_withdrawn),
             Op::SetCarried { subcluster, record, .. } => self.set_carried(subcluster, record),
             Op::SetAffectedNodes { subcluster, record } => self.set_affected_nodes(subcluster, record),
             // They only say something about the audit log.
@@ -402,6 +413,9 @@ impl Applying<'_, '_> {
         }
         if version == versions::TOKEN_CREATORS {
             self.record_earlier_creators()?;
+        }
+        if version == versions::PINS {
+            self.convert_to_pins()?;
         }
         if version >= versions::WAY_BACK {
             let record = crate::entry::WayBackRecord { term: self.term, clock_ms: self.view.clock_ms };
@@ -513,7 +527,7 @@ impl Applying<'_, '_> {
             let head = self.update_repo(update)?;
             answer.insert(update.repo.clone(), (head, update.revision.is_some()));
         }
-        self.put_parts(&answer)?;
+        self.note_commit(&answer)?;
         #[cfg(test)]
         if mutants::is_on(Mutant::NoKeys) {
             return Ok(Outcome::Changed(answer));

@@ -12,10 +12,10 @@
 //! parts/<repo>/<u64>               all parts of the commit to several repositories that made this revision
 //! vetted/<repo>/<20 bytes>         for which services this commit without `control` was judged
 //! target/<subcluster>              serial, repository → (revision, commit)
-//! rollout/<subcluster>             the newest rollout, while there is a policy; target/ is then that of the
-//!                                  nodes which it has not reached
-//! witness/<subcluster>             the nodes whose plans that rollout changes
-//! together/<subcluster>            it is from before cluster version 4, so its services are updated together
+//! rollouts/<subcluster>            the running rollout, the stops and the unconfirmed commits; target/ is then stable
+//! replaced/<subcluster>/<repo>/<u64>   the revision that has corrected this failed one
+//! committer/<repo>/<u64>           the account and token that have made this revision
+//! rollout/  witness/  carried/  together/                     the rollouts up to cluster version 6
 //! source/<repo>                    the only writer and the URL of a repository with a source
 //! deployed/<repo>/<u64>            a deployment: the source's commit, and the revision with its tree
 //! details/<repo>/<u64>             the date of that commit, and the absent nodes without which it was healthy
@@ -86,7 +86,10 @@ pub(super) const PIN: &[u8] = b"m/pin";
 pub(super) const IDEMPOTENCY: &[u8] = b"m/idempotency";
 /// The highest Raft id that was ever assigned.
 pub(super) const RAFT_IDS: &[u8] = b"m/raft-ids";
-/// What the cluster has to revert, and the commits that wait for their confirmation.
+/// The requests whose commits will need a confirmation.
+pub(super) const ANNOUNCEMENTS: &[u8] = b"m/announcements";
+
+/// Up to version 6: what the cluster had to revert, and the commits that waited for their confirmation.
 pub(super) const REVERTS: &[u8] = b"m/reverts";
 
 /// The lock for the maintenance of machines.
@@ -122,10 +125,10 @@ pub(super) const COMMITS: &[u8] = b"oid/";
 pub(super) const REVISIONS: &[u8] = b"rev/";
 const PARTS: &[u8] = b"parts/";
 pub(super) const TARGETS: &[u8] = b"target/";
-pub(super) const ROLLOUTS: &[u8] = b"rollout/";
-pub(super) const AFFECTED_NODES: &[u8] = b"witness/";
-pub(super) const CARRIED: &[u8] = b"carried/";
-pub(super) const STOPS: &[u8] = b"stops/";
+pub(super) const ROLLOUTS: &[u8] = b"rollouts/";
+pub(super) const OLD_ROLLOUTS: &[u8] = b"rollout/";
+const AFFECTED_NODES: &[u8] = b"witness/";
+const CARRIED: &[u8] = b"carried/";
 pub(super) const SECRETS: &[u8] = b"secret/";
 pub(super) const SEALED: &[u8] = b"sealed/";
 pub(super) const USERS: &[u8] = b"user/";
@@ -223,16 +226,34 @@ pub(super) fn target(subcluster: &RepoName) -> Vec<u8> {
     join(&[TARGETS, subcluster.as_str().as_bytes()])
 }
 
-pub(super) fn rollout(subcluster: &RepoName) -> Vec<u8> {
+pub(super) fn rollouts(subcluster: &RepoName) -> Vec<u8> {
     join(&[ROLLOUTS, subcluster.as_str().as_bytes()])
+}
+
+pub(super) fn replacement(subcluster: &RepoName, repo: &RepoName, revision: u64) -> Vec<u8> {
+    join(&[&replacements(subcluster), repo.as_str().as_bytes(), b"/", &revision.to_be_bytes()])
+}
+
+/// The prefix of [`replacement`].
+pub(super) fn replacements(subcluster: &RepoName) -> Vec<u8> {
+    join(&[b"replaced/", subcluster.as_str().as_bytes(), b"/"])
+}
+
+pub(super) fn committer(repo: &RepoName, revision: u64) -> Vec<u8> {
+    join(&[&committers(repo), &revision.to_be_bytes()])
+}
+
+/// The prefix of [`committer`].
+pub(super) fn committers(repo: &RepoName) -> Vec<u8> {
+    join(&[b"committer/", repo.as_str().as_bytes(), b"/"])
+}
+
+pub(super) fn old_rollout(subcluster: &RepoName) -> Vec<u8> {
+    join(&[OLD_ROLLOUTS, subcluster.as_str().as_bytes()])
 }
 
 pub(super) fn affected_nodes(subcluster: &RepoName) -> Vec<u8> {
     join(&[AFFECTED_NODES, subcluster.as_str().as_bytes()])
-}
-
-pub(super) fn stops(subcluster: &RepoName) -> Vec<u8> {
-    join(&[STOPS, subcluster.as_str().as_bytes()])
 }
 
 pub(super) fn carried(subcluster: &RepoName) -> Vec<u8> {

@@ -13,8 +13,8 @@ use super::records::{damaged, decode, encode, scan_table};
 use super::view::{RepoView, View};
 use super::{database_file, keys};
 use crate::entry::{
-    AffectedNodesRecord, CarriedRecord, KeyRecord, MemberRecord, NodeName, NodeRecord, PoolMemberRecord, PoolRecord,
-    RepoName, RepoRecord, ReportRecord, RolloutRecord, TargetRecord,
+    KeyRecord, MemberRecord, NodeName, NodeRecord, PoolMemberRecord, PoolRecord, RepoName, RepoRecord, ReportRecord,
+    RolloutsRecord, TargetRecord,
 };
 use crate::environment::Environment;
 #[cfg(test)]
@@ -143,23 +143,11 @@ pub(super) fn load_view(db: &Database, data: &Path, environment: &Arc<dyn Enviro
         (name, event)
     };
     view.targets = Arc::new(targets.into_iter().map(event).collect());
-    let rollouts: Vec<(RepoName, RolloutRecord)> =
+    let rollouts: Vec<(RepoName, RolloutsRecord)> =
         scan_table(&table, keys::ROLLOUTS, |key, value| Ok((repo_name(key, keys::ROLLOUTS)?, decode(key, value)?)))?;
-    rollouts.into_iter().for_each(|(name, record)| view.set_rollout(&name, record));
-    let affected_nodes: Vec<(RepoName, AffectedNodesRecord)> =
-        scan_table(&table, keys::AFFECTED_NODES, |key, value| {
-            Ok((repo_name(key, keys::AFFECTED_NODES)?, decode(key, value)?))
-        })?;
-    view.affected_nodes = Arc::new(affected_nodes.into_iter().map(|(name, record)| (name, Arc::new(record))).collect());
-    let carried: Vec<(RepoName, CarriedRecord)> =
-        scan_table(&table, keys::CARRIED, |key, value| Ok((repo_name(key, keys::CARRIED)?, decode(key, value)?)))?;
-    view.carried = Arc::new(carried.into_iter().map(|(name, record)| (name, Arc::new(record))).collect());
-    let stops = scan_table(&table, keys::STOPS, |key, value| {
-        Ok((repo_name(key, keys::STOPS)?, Arc::new(decode(key, value)?)))
-    })?;
-    view.stops = Arc::new(stops.into_iter().collect());
-    if let Some(value) = get(keys::REVERTS)? {
-        view.reverts = Arc::new(decode(keys::REVERTS, &value)?);
+    rollouts.into_iter().for_each(|(name, record)| view.set_rollouts(&name, record));
+    if let Some(value) = get(keys::ANNOUNCEMENTS)? {
+        view.announcements = Arc::new(decode(keys::ANNOUNCEMENTS, &value)?);
     }
     Ok(view)
 }

@@ -12,10 +12,10 @@ use super::apply::{IdempotentAnswer, Upload};
 use super::db::{State, StateError, TABLE};
 use super::keys;
 use crate::entry::{
-    AccountRecord, AddressRecord, AlertRecord, CommandRecord, EnrolmentRecord, FindingEpisode, FindingRecord,
-    GrantRecord, Head, JoinTokenTerms, MaintenanceRecord, NodeName, NodeTokenRecord, RepoName, ReportRecord,
-    RevisionRecord, SecretId, SecretRecord, Selector, SilenceLifetime, SilenceRecord, TokenRecord, UploadId,
-    UserRecord, VettingRecord,
+    AccountRecord, ActorRecord, AddressRecord, AlertRecord, CommandRecord, EnrolmentRecord, FindingEpisode,
+    FindingRecord, GrantRecord, Head, JoinTokenTerms, MaintenanceRecord, NodeName, NodeTokenRecord, Replacement,
+    RepoName, ReportRecord, RevisionRecord, SecretId, SecretRecord, Selector, SilenceLifetime, SilenceRecord,
+    TokenRecord, UploadId, UserRecord, VettingRecord,
 };
 
 pub(super) fn encode<T: Serialize>(value: &T) -> Vec<u8> {
@@ -106,14 +106,24 @@ impl State {
     }
 
     /// The revisions of the commit to several repositories that a revision belongs to. Empty for a commit to
-    /// one, and without rollouts.
+    /// one.
     pub(crate) fn parts(&self, repo: &RepoName, revision: u64) -> Result<BTreeMap<RepoName, Head>, StateError> {
         Ok(self.get(&keys::parts(repo, revision))?.unwrap_or_default())
     }
 
-    /// Whether a subcluster was created before its cluster had partial updates.
-    pub(crate) fn keeps_services_together(&self, subcluster: &RepoName) -> Result<bool, StateError> {
-        Ok(self.get(&keys::together(subcluster))?.unwrap_or(false))
+    /// The client that has made a revision. `None` for the servers' own, and for those of earlier releases.
+    pub(crate) fn committer(&self, repo: &RepoName, revision: u64) -> Result<Option<ActorRecord>, StateError> {
+        self.get(&keys::committer(repo, revision))
+    }
+
+    /// The correction of a revision that has failed in a subcluster.
+    pub(crate) fn replacement(
+        &self,
+        subcluster: &RepoName,
+        repo: &RepoName,
+        revision: u64,
+    ) -> Result<Option<Replacement>, StateError> {
+        self.get(&keys::replacement(subcluster, repo, revision))
     }
 
     /// The answer that is stored under an idempotency key.

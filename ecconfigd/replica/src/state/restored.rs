@@ -25,9 +25,10 @@ use super::db::StateError;
 use super::records::{damaged, decode, encode};
 use super::snapshot::{Checksummed, RecordsError, read_records, write_end, write_head, write_record};
 use super::{keys, load};
+use crate::entry::before_pins::{RevertsRecord, RolloutRecord};
 use crate::entry::{
     CertificateRecord, MemberRecord, NodeKind, NodeName, NodeRecord, PoolRecord, RepoName, RepoRecord, RestoreRecord,
-    RevertsRecord, RolloutRecord, TargetRecord, rfc3339, versions,
+    RolloutsRecord, TargetRecord, rfc3339, versions,
 };
 use crate::raft::{LogId, RaftNode, SnapshotMeta, StoredMembership, log_id};
 use crate::secret_key::Key;
@@ -126,9 +127,15 @@ impl OldState {
             keys::RAFT_IDS => self.highest_raft_id = decode(key, value)?,
             keys::RESTORES => self.restores = decode(key, value)?,
             keys::AUDIT => self.audit = decode(key, value)?,
-            keys::REVERTS => self.pending.extend(decode::<RevertsRecord>(key, value)?.pending()),
+            keys::REVERTS if !decode::<RevertsRecord>(key, value)?.is_empty() => {
+                self.pending.push("confirmations and reverts: `eccfg doctor` lists them".to_owned());
+            }
+            _ if key.starts_with(keys::OLD_ROLLOUTS) && decode::<RolloutRecord>(key, value)?.running().is_some() => {
+                let subcluster = load::repo_name(key, keys::OLD_ROLLOUTS)?;
+                self.pending.push(format!("the rollout in {subcluster}: `eccfg rollout --repo {subcluster}` shows it"));
+            }
             _ if key.starts_with(keys::ROLLOUTS) => {
-                let record: RolloutRecord = decode(key, value)?;
+                let record: RolloutsRecord = decode(key, value)?;
                 self.pending.extend(record.pending(&load::repo_name(key, keys::ROLLOUTS)?));
             }
             _ if key.starts_with(keys::REPOS) => {
@@ -242,6 +249,11 @@ impl OldState {
             return Ok(Change::To(encode(&target)));
         }
         if key.starts_with(keys::ROLLOUTS) {
+            let mut record: RolloutsRecord = decode(key, value)?;
+            record.begin_epoch(epoch, self.clock_ms);
+            return Ok(Change::To(encode(&record)));
+        }
+        if key.starts_with(keys::OLD_ROLLOUTS) {
             let mut record: RolloutRecord = decode(key, value)?;
             record.begin_epoch(epoch, self.clock_ms);
             return Ok(Change::To(encode(&record)));

@@ -13,15 +13,15 @@ use ec_wire::spec::{Declarations, NodeSpec};
 use repos::{RefMap, Store};
 
 use crate::entry::{
-    AGENT, AffectedNodesRecord, AuthorityRecord, BackupRecord, CarriedRecord, CorrectionRecord, Head, KeyRecord,
-    MemberRecord, NodeName, NodeRecord, PoolMemberRecord, PoolRecord, RebuildRecord, RefusedRecord, RepoName,
-    RepoRecord, ReportRecord, RestoreRecord, RevertsRecord, RolloutRecord, StopsRecord,
+    AGENT, Announcement, AuthorityRecord, BackupRecord, Head, KeyRecord, MemberRecord, NodeName, NodeRecord,
+    PoolMemberRecord, PoolRecord, RebuildRecord, RefusedRecord, RepoName, RepoRecord, ReportRecord, RestoreRecord,
+    Rollout, RolloutsRecord, TargetRecord,
 };
 use crate::environment::Environment;
 use crate::raft::{LogId, StoredMembership};
 #[cfg(test)]
 use crate::sim::mutants::{self, Mutant};
-use crate::watch::{Ahead, SubclusterTargets, TargetEvent};
+use crate::watch::{SubclusterTargets, TargetEvent};
 
 /// A repository at the view's log index.
 #[derive(Clone)]
@@ -88,23 +88,16 @@ pub struct View {
     pub went_back: Arc<BTreeMap<NodeName, Vec<RolledBack>>>,
     /// The files that were edited by hand, for the nodes that have any.
     pub edited: Arc<BTreeMap<NodeName, Vec<String>>>,
-    /// The revisions that have failed on a node, and that later ones have corrected. Oldest first.
-    pub corrections: Arc<BTreeMap<NodeName, Vec<CorrectionRecord>>>,
     /// The desired members of the Raft group.
     pub members: Arc<BTreeMap<NodeName, Arc<MemberRecord>>>,
-    /// The targets by subcluster, of the nodes that no rollout has reached.
+    /// The stable revisions by subcluster: the target of the nodes that no running rollout has reached, without their pins.
     pub targets: Arc<BTreeMap<RepoName, Arc<TargetEvent>>>,
-    /// Subclusters whose nodes get new revisions in rings.
-    pub rollouts: Arc<BTreeMap<RepoName, Arc<RolloutRecord>>>,
-    /// The targets of the rings that a running rollout has reached.
-    pub ahead: Arc<BTreeMap<RepoName, Arc<Ahead>>>,
-    /// By subcluster.
-    pub affected_nodes: Arc<BTreeMap<RepoName, Arc<AffectedNodesRecord>>>,
-    /// By subcluster.
-    pub carried: Arc<BTreeMap<RepoName, Arc<CarriedRecord>>>,
-    /// By subcluster.
-    pub stops: Arc<BTreeMap<RepoName, Arc<StopsRecord>>>,
-    pub reverts: Arc<RevertsRecord>,
+    /// Subclusters whose nodes get new revisions in rollouts.
+    pub rollouts: Arc<BTreeMap<RepoName, Arc<RolloutsRecord>>>,
+    /// The targets of the rings that a running rollout has reached, without their pins.
+    pub ahead: Arc<BTreeMap<RepoName, Arc<TargetEvent>>>,
+    /// The requests whose commits will need a confirmation.
+    pub announcements: Arc<Vec<Announcement>>,
 }
 
 /// The clock by which the cluster clock advances between entries.
@@ -155,31 +148,24 @@ impl View {
             declarations: Arc::default(),
             went_back: Arc::default(),
             edited: Arc::default(),
-            corrections: Arc::default(),
             members: Arc::default(),
             targets: Arc::default(),
             rollouts: Arc::default(),
             ahead: Arc::default(),
-            affected_nodes: Arc::default(),
-            carried: Arc::default(),
-            stops: Arc::default(),
-            reverts: Arc::default(),
+            announcements: Arc::default(),
         }
     }
 
-    /// Takes over what an agent reports about its node's services, and the corrections that the leader has recorded.
+    /// Takes over what an agent reports about its node's services.
     pub(super) fn note_report(&mut self, report: &ReportRecord) {
         if report.program == AGENT {
             self.set_plan(&report.node, Report::from_stored(&report.json));
-        } else if report.program == CorrectionRecord::NAME {
-            replace(&mut self.corrections, &report.node, serde_json::from_slice(&report.json).ok());
         }
     }
 
     /// Forgets what a node has reported.
     pub(super) fn forget_reports(&mut self, node: &NodeName) {
         self.set_plan(node, None);
-        replace(&mut self.corrections, node, None);
     }
 
     fn set_plan(&mut self, node: &NodeName, report: Option<Report>) {
@@ -192,9 +178,29 @@ impl View {
         replace(&mut self.went_back, node, Some(went_back).filter(|all| !all.is_empty()));
     }
 
-    /// Who has paused a subcluster whose rollout has stopped since.
-    pub(crate) fn carried_pause(&self, subcluster: &RepoName) -> Option<&str> {
-        self.carried.get(subcluster)?.paused_by.as_deref()
+    /// The running rollout of a subcluster. It may be paused.
+    pub fn rollout(&self, subcluster: &RepoName) -> Option<&Rollout> {
+        self.rollouts.get(subcluster)?.running.as_ref()
+    }
+
+    /// Returns the revisions of a repository that wait for a confirmation, once for each subcluster.
+    pub(crate) fn unconfirmed_revisions<'a>(&'a self, repo: &'a RepoName) -> impl Iterator<Item = u64> {
+        let waiting = self.rollouts.values().flat_map(|record| record.waiting());
+        waiting
+            .flat_map(|confirmation| &confirmation.revisions)
+            .filter(move |(own, _)| own == repo)
+            .map(|(_, revision)| *revision)
+    }
+
+    pub(crate) fn announcement(&self, user: &str, key: &str) -> Option<&Announcement> {
+        self.announcements.iter().find(|known| known.is_for(user, key))
+    }
+
+    /// Returns the revisions of a repository that nodes of a subcluster may run or return to.
+    pub(crate) fn live_heads(&self, subcluster: &RepoName, repo: &RepoName) -> BTreeMap<u64, Head> {
+        let stable = self.targets.get(subcluster).and_then(|target| target.record.repos.get(repo).copied());
+        let others = self.rollouts.get(subcluster).into_iter().flat_map(|record| record.heads_in(repo));
+        others.chain(stable).map(|head| (head.revision, head)).collect()
     }
 
     /// What the plan of a node depends on beside the tree.
@@ -248,16 +254,15 @@ impl View {
         Some(SubclusterTargets {
             usual,
             ahead: self.ahead.get(subcluster).cloned(),
-            stops: self.stops.get(subcluster).cloned(),
+            record: self.rollouts.get(subcluster).cloned(),
         })
     }
 
     /// Takes over a subcluster's rollouts, with the target of the rings that a running one has reached.
-    pub(super) fn set_rollout(&mut self, subcluster: &RepoName, record: RolloutRecord) {
-        let ahead = record.newest.as_ref().filter(|rollout| rollout.is_running()).map(|rollout| {
-            let reached = rollout.rings.iter().take(rollout.active()).flat_map(|ring| ring.nodes.iter().cloned());
-            let nodes = (!rollout.is_in_last_ring()).then(|| reached.collect());
-            Arc::new(Ahead { target: TargetEvent::new(rollout.target.clone(), self.frozen(subcluster)), nodes })
+    pub(super) fn set_rollouts(&mut self, subcluster: &RepoName, record: RolloutsRecord) {
+        let ahead = record.running.as_ref().map(|rollout| {
+            let target = TargetRecord { serial: rollout.serial, repos: rollout.to.clone() };
+            TargetEvent::new(target, self.frozen(subcluster))
         });
         match ahead {
             Some(ahead) => drop(Arc::make_mut(&mut self.ahead).insert(subcluster.clone(), ahead)),

@@ -4,6 +4,7 @@
 //! operator's command at the same time, cannot cause a wrong one: the later of the two is refused and decided again.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use ec_wire::error::Chain;
@@ -13,9 +14,9 @@ use tokio::time::Instant;
 use super::baselines::Baselines;
 use super::rollouts::Rollouts;
 use crate::actor::Actor;
-use crate::commit::{CommitRequest, Propose as _};
+use crate::commit::Propose as _;
 use crate::core::Core;
-use crate::entry::{Outcome, RepoName};
+use crate::entry::{Outcome, RepoName, Revisions};
 use crate::error::{Error, Result};
 use crate::rollout::{self, Work};
 use crate::state::View;
@@ -104,7 +105,10 @@ impl Rollouts<'_> {
             observed.unverified_before_ms = unverified_before_ms;
             observed.time_ms = Some(time_ms);
             observed.baselines = baselines;
-            rollout::next(&state, &view, &observed)
+            let may_keep = |committer, revisions: &Revisions| {
+                core.rollouts().check_kept(&Actor::Client(Arc::new(committer)), revisions).is_ok()
+            };
+            rollout::next(&state, &view, &observed, &may_keep)
         });
         match next.await.map_err(Error::internal)?? {
             None => Ok(false),
@@ -113,34 +117,10 @@ impl Rollouts<'_> {
                 // After a refusal something has changed meanwhile, and it is decided again.
                 Ok(outcomes.iter().all(|outcome| *outcome == Outcome::Done))
             }
-            Some(Work::Commit(request)) => self.commit_revert(request).await.map(|()| true),
             Some(Work::Probe(subcluster, nodes)) => {
                 memory.baselines.start(self.core.clone(), subcluster, nodes);
                 Ok(true)
             }
-        }
-    }
-
-    async fn commit_revert(self, request: CommitRequest) -> Result<()> {
-        tracing::warn!("{}", request.message.lines().next().unwrap_or_default());
-        match self.core.commit(&Actor::Server, request.clone()).await {
-            Err(error @ (Error::Refused { .. } | Error::TooLarge { .. } | Error::Invalid(_))) => {
-                let why = match &error {
-                    Error::Refused { mistakes } if !mistakes.is_empty() => mistakes[0].to_string(),
-                    error => error.to_string(),
-                };
-                tracing::error!("a revert is refused: {why}");
-                let state = self.core.inner.proposer.state.clone();
-                let recorded = blocking(move || rollout::record_obstacle(&state, &state.view(), &request, why));
-                let ops = recorded.await.map_err(Error::internal)??;
-                if !ops.is_empty() {
-                    self.core.inner.proposer.propose(ops, Vec::new()).await?;
-                }
-                Ok(())
-            }
-            // Another commit was faster: the next step is based on it.
-            Ok(_) | Err(Error::Conflict { .. }) => Ok(()),
-            Err(error) => Err(error),
         }
     }
 

@@ -6,7 +6,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use ec_wire::redo::OwnRevert;
 use ec_wire::sync::blocking;
 use ec_wire::units::HumanDuration;
 use ec_wire::{Revert, RolloutAction, Stop, SubclusterRollout};
@@ -15,11 +14,11 @@ use crate::actor::Actor;
 use crate::commit::{BatchBuilder, CommitAnswer, CommitRequest, Propose as _, PushOutcome, PushRequest};
 use crate::core::Core;
 use crate::entry::{
-    AuditEvent, Author, ConfirmationRecord, Op, Outcome, RepoName, RevertRecord, RevisionRecord, Rollout,
+    AuditEvent, Author, Confirmation, Deadline, Op, Outcome, RepoName, RevisionRecord, Revisions, Rollout,
 };
 use crate::error::{Error, Result};
 use crate::revisions;
-use crate::rollout::{self, Aborted, Confirmed, Pause, TakenAlong};
+use crate::rollout::{self, Aborted, Confirmed};
 use crate::state::View;
 
 /// How long an operator's command waits for the rollout of a commit that was just made.
@@ -27,7 +26,7 @@ const BEGIN_TIMEOUT: Duration = super::baselines::ANSWER_TIMEOUT.saturating_add(
 /// How often an operator's command is tried while something else changes the same records.
 const ATTEMPTS: usize = 20;
 
-/// The records of rollouts, reverts and confirmations.
+/// The records of rollouts, stops and confirmations.
 #[derive(Clone, Copy)]
 pub struct Rollouts<'a> {
     pub(crate) core: &'a Core,
@@ -70,17 +69,14 @@ impl Rollouts<'_> {
             RolloutAction::Abort => "rollout.abort",
             RolloutAction::Promote => "rollout.promote",
         };
-        let (recorded, client) = (Op::Audit(actor.event(recorded, repo.as_str())), actor.clone());
+        let recorded = Op::Audit(actor.event(recorded, repo.as_str()));
         let make = move |core: &Core, view: &View| -> Result<_> {
+            let state = &core.inner.proposer.state;
             let mut ops = match action {
-                RolloutAction::Pause => rollout::pause(view, &repo, &by),
-                RolloutAction::Resume => {
-                    let kept = rollout::kept_by_resume(&core.inner.proposer.state, view, &repo)?;
-                    core.rollouts().check_kept(&client, kept)?;
-                    rollout::resume(view, &repo)
-                }
-                RolloutAction::Promote => rollout::promote(view, &repo, &by)?,
-                RolloutAction::Abort => rollout::abort(&core.inner.proposer.state, view, &repo, None, &by)?.0,
+                RolloutAction::Pause => rollout::pause(state, view, &repo, &by),
+                RolloutAction::Resume => rollout::resume(state, view, &repo),
+                RolloutAction::Promote => rollout::promote(state, view, &repo),
+                RolloutAction::Abort => rollout::abort(state, view, &repo, None, &by)?.0,
             };
             if !ops.is_empty() {
                 ops.push(recorded.clone());
@@ -90,20 +86,20 @@ impl Rollouts<'_> {
         Ok(self.change_records(actor, make).await?.is_some())
     }
 
-    /// Waits briefly until the leader has tried its reverts and begun the rollout that is due, so that a command finds
-    /// their results.
+    /// Waits briefly until the leader has begun the rollouts of a repository that are due, so that a command finds them.
     async fn await_beginning(self, repo: &RepoName) -> Result<()> {
         self.core.catch_up().await?;
         let mut batches = self.core.applied_batches();
         let begun = batches.wait_for(|_| {
             let view = self.core.view();
-            rollout::untried(&view).is_none() && !rollout::is_about_to_begin(&view, repo)
+            let mut own = view.rollouts.keys().filter(|name| repo.is_global() || *name == repo);
+            !own.any(|name| rollout::is_about_to_begin(&view, name))
         });
         drop(self.core.timing().within(BEGIN_TIMEOUT, begun).await);
         Ok(())
     }
 
-    /// Has the cluster revert a revision, or what the user `by` means without one. `None` if there is nothing to abort.
+    /// Pins a revision, or what the user `by` means without one. `None` if there is nothing to abort.
     pub async fn abort(
         self,
         actor: &Actor,
@@ -123,37 +119,56 @@ impl Rollouts<'_> {
             }
             Ok(Some((ops, aborted)))
         };
-        let aborted = self.change_records(actor, make).await?;
-        // So that the client can read whether the revert conflicts. The abort stands in any case.
-        drop(self.await_beginning(repo).await);
-        Ok(aborted)
+        self.change_records(actor, make).await
     }
 
-    /// Ends the holds of the rollouts that bring a revert. False if none does.
+    /// Has the next rollout take the stops of a repository along, or those of one service. Returns their revisions, which the
+    /// caller must have been able to commit. `None` without such a stop.
+    pub async fn retry(self, actor: &Actor, repo: &RepoName, service: Option<String>) -> Result<Option<Revisions>> {
+        let event = actor.event("rollout.retry", repo.as_str());
+        let client = actor.clone();
+        let repo = repo.clone();
+        let make = move |core: &Core, view: &View| -> Result<_> {
+            let (mut ops, revisions) = rollout::retry(&core.inner.proposer.state, view, &repo, service.as_deref());
+            if ops.is_empty() {
+                return Ok(None);
+            }
+            core.rollouts().check_kept(&client, &revisions)?;
+            let detail = names_of(revisions.iter().map(|(repo, revision)| (repo, revision)));
+            ops.push(Op::Audit(AuditEvent { detail, ..event.clone() }));
+            Ok(Some((ops, revisions)))
+        };
+        self.change_records(actor, make).await
+    }
+
+    /// Ends the holds of the rollouts that bring a revision. False if none does.
     pub async fn skip_holds(self, actor: &Actor, repo: &RepoName, revision: u64) -> Result<bool> {
         self.await_beginning(repo).await?;
         let (event, repo) = (actor.event("rollout.skip-holds", format!("r{revision} of {repo}")), repo.clone());
         let make = move |core: &Core, view: &View| -> Result<_> {
-            let mut ops = rollout::skip_holds(&core.inner.proposer.state, view, &repo, revision)?;
+            let mut ops = rollout::skip_holds(&core.inner.proposer.state, view, &repo, revision);
             ops.extend((!ops.is_empty()).then(|| Op::Audit(event.clone())));
             Ok(Some((ops, ())))
         };
         Ok(self.change_records(actor, make).await?.is_some())
     }
 
-    /// Confirms the commit of a revision. Without one, that is the client's own commit in this repository, or else the
-    /// only one that waits there.
+    /// Confirms the commit of a revision. Without one, that is the client's own commit in this repository.
     ///
     /// Makes the change final, so the caller needs the permissions that committing it needs.
     pub async fn confirm(self, actor: &Actor, repo: &RepoName, revision: Option<u64>) -> Result<Option<Confirmed>> {
         let Some(revision) = revision else { return self.confirm_among(actor, BTreeSet::from([repo.clone()])).await };
+        self.await_beginning(repo).await?;
         let repo = repo.clone();
         self.confirm_found(actor, move |view| Ok(rollout::waiting_in(view, &repo, revision).cloned())).await
     }
 
-    /// Confirms the client's own commit in these repositories, or else the only one that waits there.
+    /// Confirms the client's own commit in these repositories.
     pub async fn confirm_among(self, actor: &Actor, repos: BTreeSet<RepoName>) -> Result<Option<Confirmed>> {
         let user = actor.record().user;
+        for repo in &repos {
+            self.await_beginning(repo).await?;
+        }
         self.confirm_found(actor, move |view| Ok(rollout::meant(view, &user, |repo| repos.contains(repo))?.cloned()))
             .await
     }
@@ -161,18 +176,19 @@ impl Rollouts<'_> {
     async fn confirm_found(
         self,
         actor: &Actor,
-        find: impl Fn(&View) -> Result<Option<ConfirmationRecord>> + Clone + Send + 'static,
+        find: impl Fn(&View) -> Result<Option<Confirmation>> + Clone + Send + 'static,
     ) -> Result<Option<Confirmed>> {
         let (client, event) = (actor.clone(), actor.event("commit.confirm", ""));
         let contacts = self.core.agents().contacts().await;
         let make = move |core: &Core, view: &View| -> Result<_> {
             let Some(found) = find(view)? else { return Ok(None) };
-            let (op, confirmed) = rollout::confirm(view, &found)?;
-            core.rollouts().check_kept(&client, confirmed.revisions.clone())?;
+            let (mut ops, confirmed) = rollout::confirm(&core.inner.proposer.state, view, &found)?;
+            core.rollouts().check_kept(&client, &confirmed.kept)?;
             let stages_of = |repo: &RepoName, revision| core.rollouts().stages(repo, revision);
             core.effects().check_confirmable(&confirmed.revisions, &contacts, stages_of)?;
             let event = AuditEvent { on: names_of(&confirmed.revisions), ..event.clone() };
-            Ok(Some((vec![op, Op::Audit(event)], confirmed)))
+            ops.push(Op::Audit(event));
+            Ok(Some((ops, confirmed)))
         };
         self.change_records(actor, make).await
     }
@@ -180,12 +196,11 @@ impl Rollouts<'_> {
     /// Whether a client may confirm a revision that waits for it. Blocks.
     pub fn may_confirm(self, actor: &Actor, repo: &RepoName, revision: u64) -> bool {
         let view = self.core.view();
-        rollout::waiting_in(&view, repo, revision)
-            .is_some_and(|found| self.check_kept(actor, found.revisions.clone()).is_ok())
+        rollout::waiting_in(&view, repo, revision).is_some_and(|found| self.check_kept(actor, &found.revisions).is_ok())
     }
 
     /// Refuses to make revisions final that the client could not have committed. Blocks.
-    fn check_kept(self, actor: &Actor, revisions: impl IntoIterator<Item = (RepoName, u64)>) -> Result<()> {
+    pub(super) fn check_kept(self, actor: &Actor, revisions: &Revisions) -> Result<()> {
         let proposer = &self.core.inner.proposer;
         let builder = BatchBuilder::new(
             proposer.state.clone(),
@@ -193,10 +208,10 @@ impl Rollouts<'_> {
             proposer.wall_ms(),
             actor.clone(),
         )?;
-        revisions.into_iter().try_for_each(|(repo, revision)| builder.check_kept(&repo, revision))
+        revisions.iter().try_for_each(|(repo, revision)| builder.check_kept(repo, *revision))
     }
 
-    /// Commits. The cluster reverts the commit unless it is confirmed within this time.
+    /// Commits. The cluster pins the commit unless it is confirmed within this time.
     pub async fn commit_until_confirmed(
         self,
         actor: &Actor,
@@ -221,7 +236,7 @@ impl Rollouts<'_> {
         result
     }
 
-    /// Pushes. The cluster reverts the revision unless it is confirmed within this time.
+    /// Pushes. The cluster pins the revision unless it is confirmed within this time.
     pub async fn push_until_confirmed(
         self,
         actor: &Actor,
@@ -247,13 +262,17 @@ impl Rollouts<'_> {
         let announce = move |core: &Core, view: &View| -> Result<_> {
             // A repeated request that was committed before keeps its time.
             let is_done = core.inner.proposer.state.idempotent_answer(&author.user, &key)?.is_some();
-            Ok((!is_done).then(|| (vec![rollout::announce(view, &author, &key, within_ms)], ())))
+            let announcement = rollout::announcement(view, &author, &key, within_ms);
+            Ok((!is_done).then(|| (vec![Op::Announce { announcement, is_withdrawn: false }], ())))
         };
         self.change_records(actor, announce).await.map(drop)
     }
 
     async fn withdraw(self, actor: &Actor, author: Author, key: String) {
-        let forget = move |_: &Core, view: &View| Ok(rollout::forget(view, &author, &key).map(|op| (vec![op], ())));
+        let forget = move |_: &Core, view: &View| {
+            let announced = view.announcement(&author.user, &key).cloned();
+            Ok(announced.map(|announcement| (vec![Op::Announce { announcement, is_withdrawn: true }], ())))
+        };
         // Otherwise it expires.
         drop(self.change_records(actor, forget).await);
     }
@@ -263,14 +282,9 @@ impl Rollouts<'_> {
         revisions::reverts(&self.core.inner.proposer.state, &self.core.view(), repo, range)
     }
 
-    /// What the cluster has reverted since a user's commit last reached all nodes. Blocks.
-    pub fn stops(self, repo: &RepoName) -> Result<Vec<Stop>> {
-        Ok(revisions::stops(&self.core.inner.proposer.state, &self.core.view(), repo)?)
-    }
-
-    /// The revisions of an author that the cluster has reverted since that author's last commit, as of a revision. Blocks.
-    pub fn own_reverts(self, repo: &RepoName, author: &Author, upto: u64) -> Result<Vec<OwnRevert>> {
-        rollout::own_reverts(&self.core.inner.proposer.state, &self.core.view(), repo, &author.to_string(), upto)
+    /// The stops of all subclusters. Their reasons have the output of nodes only if `may_quote`. Blocks.
+    pub fn stops(self, may_quote: bool) -> Result<Vec<Stop>> {
+        rollout::stops(&self.core.inner.proposer.state, &self.core.view(), may_quote)
     }
 
     /// Blocks.
@@ -278,49 +292,27 @@ impl Rollouts<'_> {
         Ok(self.core.inner.proposer.state.revision(repo, revision)?)
     }
 
-    /// Completes the reason of a stop by what the nodes have said. Blocks.
-    pub fn with_whole_reason(self, repo: &RepoName, stop: Stop) -> Result<Stop> {
-        let state = &self.core.inner.proposer.state;
-        let reason = rollout::whole_reason(state, &self.core.view(), repo, stop.revision, stop.reason)?;
-        Ok(Stop { reason, ..stop })
-    }
-
     /// How far a revision is, by subcluster. Blocks.
     pub fn stages(self, repo: &RepoName, revision: u64) -> Result<BTreeMap<RepoName, SubclusterRollout>> {
         rollout::stages(&self.core.inner.proposer.state, &self.core.view(), repo, revision)
     }
 
-    /// What the cluster itself still has to revert.
-    pub fn owed_reverts(self) -> Vec<RevertRecord> {
-        self.core.view().reverts.reverts.clone()
-    }
-
-    /// The commits that wait for their confirmation.
-    pub fn confirmations(self) -> Vec<ConfirmationRecord> {
+    /// The commits that wait for their confirmation, each once.
+    pub fn confirmations(self) -> Vec<Confirmation> {
         let view = self.core.view();
-        let mut all = view.reverts.confirmations.clone();
-        // The time of a commit does not run before its rollout begins.
-        for waiting in all.iter_mut().filter(|waiting| !waiting.is_paused() && !rollout::has_begun(&view, waiting)) {
-            waiting.deadline_clock_ms =
-                waiting.deadline_clock_ms.map(|_| view.clock_now_ms().saturating_add(waiting.within_ms));
-        }
-        all
+        let all = view.rollouts.values().flat_map(|record| record.waiting());
+        let first: BTreeSet<_> = all.map(Confirmation::first_revision).collect();
+        first.into_iter().filter_map(|(repo, revision)| rollout::waiting_in(&view, repo, *revision)).cloned().collect()
     }
 
-    /// The newest rollout of each subcluster that has rings.
-    pub fn newest(self) -> BTreeMap<RepoName, Rollout> {
+    pub fn is_paused(self, subcluster: &RepoName) -> bool {
+        self.core.view().rollout(subcluster).is_some_and(|rollout| rollout.paused_by.is_some())
+    }
+
+    /// The running rollouts, by subcluster.
+    pub fn running(self) -> BTreeMap<RepoName, Rollout> {
         let view = self.core.view();
-        view.rollouts.iter().filter_map(|(name, record)| Some((name.clone(), record.newest.clone()?))).collect()
-    }
-
-    /// The pauses by subcluster, also those that have outlasted their rollout.
-    pub fn pauses(self) -> BTreeMap<RepoName, Pause> {
-        rollout::pauses(&self.core.view())
-    }
-
-    /// The commits that were reverted together with a failed one, and have not been committed again. Blocks.
-    pub fn taken_along(self) -> Result<Vec<TakenAlong>> {
-        rollout::taken_along(&self.core.inner.proposer.state, &self.core.view())
+        view.rollouts.iter().filter_map(|(name, record)| Some((name.clone(), record.running.clone()?))).collect()
     }
 
     /// How long a revision may still wait for its confirmation, if it does.
@@ -328,15 +320,10 @@ impl Rollouts<'_> {
         rollout::confirm_within(&self.core.view(), repo, revision)
     }
 
-    /// Whether a restore has stopped that time.
+    /// Whether a restore or an upgrade has stopped that time.
     pub fn is_confirmation_paused(self, repo: &RepoName, revision: u64) -> bool {
-        rollout::waiting_in(&self.core.view(), repo, revision).is_some_and(|waiting| waiting.is_paused())
-    }
-
-    /// Whether the revision is confirmed, but only for the rings that have begun.
-    pub fn is_confirmed_so_far(self, repo: &RepoName, revision: u64) -> bool {
         rollout::waiting_in(&self.core.view(), repo, revision)
-            .is_some_and(|waiting| waiting.deadline_clock_ms.is_none())
+            .is_some_and(|waiting| waiting.deadline == Deadline::Paused)
     }
 }
 

@@ -16,7 +16,7 @@ const NOT_REPORTED: &str = "its agent has not reported yet";
 /// A change whose rollout has stopped is in effect nowhere, whatever a node has reported before.
 pub(super) fn stopped(change: &Change) -> Option<Outcome> {
     let why = change.stopped.as_ref()?;
-    Some(Outcome::Failed(Failure::concluded(None, format!("the rollout has stopped: {why}"))))
+    Some(Outcome::Failed(Failure::concluded(None, why.clone())))
 }
 
 /// A pin keeps a change from its subject, whatever the node has reported.
@@ -47,11 +47,13 @@ pub(super) fn away(node: &NodeEvidence, change: &Change, subject: &Subject) -> O
 /// Returns the times that a node was away after it had fetched a change.
 pub(crate) fn absences<'a>(node: &'a NodeEvidence, change: &'a Change) -> impl Iterator<Item = &'a Absence> {
     let all = node.uptime().into_iter().flat_map(|uptime| &uptime.absences);
-    all.filter(|absence| has_had(change, |repo| absence.had.get(repo).copied()))
+    all.filter(|absence| {
+        absence.back_clock_ms >= change.since_clock_ms && has_had(change, |repo| absence.had.get(repo).copied())
+    })
 }
 
-/// The entries of pools may have moved the range of a repository that the change leaves alone.
-fn has_had(change: &Change, revision_of: impl Fn(&str) -> Option<u64>) -> bool {
+/// The cluster's own commits may have moved the range of a repository that the change leaves alone.
+pub(crate) fn has_had(change: &Change, revision_of: impl Fn(&str) -> Option<u64>) -> bool {
     let mut brought = change.ranges.iter().filter(|(_, (after, upto))| after < upto);
     brought.all(|(repo, (_, upto))| revision_of(repo) >= Some(*upto))
 }
@@ -86,7 +88,7 @@ pub(super) fn not_fetched(node: &NodeEvidence, change: &Change, subject: Option<
     pending(at(repo).map_or_else(|| format!("it does not have {repo} yet"), |at| format!("it is at revision {at}")))
 }
 
-/// A stopped rollout and a pin take revisions back, and a restore may give their numbers to other commits.
+/// A pin takes revisions back, and a restore may give their numbers to other commits.
 fn has_to_go_back(
     node: &NodeEvidence,
     tried: &BTreeMap<String, Head>,

@@ -14,11 +14,6 @@ use crate::verdict::evidence::NodeEvidence;
 const STARTING_FOR: Duration = Duration::from_secs(5);
 
 pub(super) fn judge(node: &NodeEvidence, change: &Change, subject: &Subject) -> Outcome {
-    if let Some((repo, revision)) = &change.undoes
-        && revision_in(node.runs_of(subject.name()), repo) >= *revision
-    {
-        return Outcome::Pending(Awaited::Update(format!("it still runs revision {revision}")));
-    }
     match subject {
         Subject::Service(name) => of_service(node, change, name),
         Subject::WorkingCopy => Outcome::Proven,

@@ -1,7 +1,7 @@
 //! The verdict: how a node is doing with a change.
 //!
 //! Invariant: only this module decides that. Rings, deployments, confirmations and the routes count its outcomes, each
-//! with its own thresholds. So an address that is not served fails a wait, and reverts nothing.
+//! with its own thresholds. So an address that is not served fails a wait, and pins nothing.
 //!
 //! [`judge`] is pure, and rests on the [`evidence`] alone. Its caller finds out what a change touches, and what was wrong
 //! before it: [`crate::rollout`] for a ring, and [`effects`] for a single revision.
@@ -23,8 +23,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use ec_wire::changes::WORKING_COPY;
 use ec_wire::{Head, NodeFailure, NodeHealth, Target};
 
-pub(crate) use self::arrival::absences;
 pub use self::arrival::health_with_target;
+pub(crate) use self::arrival::{absences, has_had};
 use self::evidence::NodeEvidence;
 pub use self::shown::service_verdict;
 pub(crate) use self::shown::shown;
@@ -83,6 +83,7 @@ pub fn decisive(verdict: &Verdict) -> &Outcome {
 /// Returns the state of a node, as the released fields have it.
 pub fn health(node: &NodeEvidence, verdict: &Verdict) -> NodeHealth {
     match decisive(verdict) {
+        Outcome::Blocked(Obstacle::Pin, _) => NodeHealth::Pinned,
         Outcome::Failed(_) | Outcome::Blocked(..) => NodeHealth::Failed,
         _ if node.is_silent() => NodeHealth::Silent,
         Outcome::Unknown(Doubt::ByHand) => NodeHealth::Manual,
@@ -139,10 +140,10 @@ pub struct Change {
     pub outages: BTreeSet<String>,
     /// The node is in the ring that tests it now, so the machine has to stay up.
     pub is_tested: bool,
-    /// Why its rollout has stopped.
+    /// Its rollout began at this time of the cluster clock. An earlier absence of the node does not count.
+    pub since_clock_ms: u64,
+    /// It has failed on the node, or no node gets it any more, for this reason.
     pub stopped: Option<String>,
-    /// It is in effect once no subject runs this revision of this repository any more.
-    pub undoes: Option<(String, u64)>,
 }
 
 impl Change {
@@ -259,7 +260,7 @@ pub struct Failure {
 
 impl Failure {
     /// A failure whose reason quotes nothing.
-    fn concluded(service: Option<&str>, reason: String) -> Self {
+    pub(crate) fn concluded(service: Option<&str>, reason: String) -> Self {
         Self { service: service.map(str::to_owned), cause: None, summary: reason.clone(), reason }
     }
 }

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ec_wire::report::{HeldService, Partial, Probation, Report, SKIPPED_HEALTH};
+use ec_wire::report::{HeldService, Partial, Probation, Report};
 use ec_wire::uptime::{Absence, AbsenceKind, Uptime};
 use ec_wire::{
     FailureCause, Head, MANUAL_STEP, NodeFailure, NodeHealth, ReportState, ServiceHealth, ServiceState, version,
@@ -41,6 +41,7 @@ impl Node {
             NodeHealth::Healthy => node,
             NodeHealth::Pending => node.in_state(ReportState::Applied),
             NodeHealth::Failed => node.in_state(ReportState::Failed),
+            NodeHealth::Pinned => node.pinned("web", 4),
             NodeHealth::Silent => node.silent(),
             NodeHealth::Unknown => Self { unheard_s: None, ..node },
             NodeHealth::Manual => node.at(4).with_step("working copy", MANUAL_STEP, true),
@@ -109,12 +110,6 @@ impl Node {
         self
     }
 
-    /// The service was down when its update arrived.
-    pub(crate) fn failed_before(mut self, service: &str) -> Self {
-        self.service(service).skipped.push(SKIPPED_HEALTH.to_owned());
-        self
-    }
-
     fn service(&mut self, name: &str) -> &mut ServiceState {
         self.report.services.entry(name.to_owned()).or_default()
     }
@@ -122,12 +117,6 @@ impl Node {
     pub(crate) fn on_probation(mut self, service: &str, failure: Option<&str>) -> Self {
         let probation = Probation { from: heads(4), to: heads(5), failure: failure.map(str::to_owned) };
         self.report.probations.insert(service.to_owned(), probation);
-        self
-    }
-
-    /// Its agent has announced its stop.
-    pub(crate) fn stopped_at(mut self, clock_ms: u64) -> Self {
-        self.report.uptime.as_mut().unwrap().stopped_clock_ms = Some(clock_ms);
         self
     }
 

@@ -13,7 +13,7 @@ mod hub;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -21,7 +21,7 @@ use futures::Stream;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::entry::{Heads, NodeName, RepoName, RevisionRecord, StopsRecord, TargetRecord};
+use crate::entry::{Heads, NodeName, RepoName, RevisionRecord, RolloutsRecord, TargetRecord};
 #[cfg(test)]
 use crate::sim::mutants::{self, Mutant};
 use crate::state::State;
@@ -88,23 +88,19 @@ impl TargetEvent {
 pub struct SubclusterTargets {
     /// Of all nodes that no running rollout has reached.
     pub usual: Arc<TargetEvent>,
-    pub ahead: Option<Arc<Ahead>>,
-    pub stops: Option<Arc<StopsRecord>>,
-}
-
-/// The target of the rings that a running rollout has reached.
-#[derive(Debug, PartialEq, Eq)]
-pub struct Ahead {
-    pub target: Arc<TargetEvent>,
-    /// `None`: all nodes, also those that join later.
-    pub nodes: Option<BTreeSet<NodeName>>,
+    /// Of the others.
+    pub ahead: Option<Arc<TargetEvent>>,
+    pub record: Option<Arc<RolloutsRecord>>,
 }
 
 impl SubclusterTargets {
     pub fn of(&self, node: &NodeName) -> Arc<TargetEvent> {
-        let has_reached = |ahead: &&Arc<Ahead>| ahead.nodes.as_ref().is_none_or(|nodes| nodes.contains(node));
-        let shared = self.ahead.as_ref().filter(has_reached).map_or(&self.usual, |ahead| &ahead.target);
-        let pins = self.stops.as_ref().map(|stops| stops.pins_on(node, &shared.record.repos)).unwrap_or_default();
+        let Some(record) = &self.record else { return Arc::clone(&self.usual) };
+        let shared = match (&record.running, &self.ahead) {
+            (Some(rollout), Some(ahead)) if rollout.has_reached(node) => ahead,
+            _ => &self.usual,
+        };
+        let pins = record.pins_on(node, &shared.record.repos);
         if pins.is_empty() {
             return Arc::clone(shared);
         }

@@ -5,8 +5,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::NodeFailure;
 use super::verdicts::{NodeOutcome, RunningCommit};
+use super::{NodeFailure, Stop};
 use crate::units::HumanDuration;
 
 /// How a node is doing with its target, or with a revision.
@@ -20,6 +20,8 @@ pub enum NodeHealth {
     Pending,
     /// It was refused or failed; the previous configuration is in use.
     Failed,
+    /// A stop keeps the revision from the node.
+    Pinned,
     /// The agent was not heard for 30 seconds.
     Silent,
     /// The node is at another revision, and moves only by hand (`autoupdate = false`).
@@ -35,6 +37,7 @@ impl fmt::Display for NodeHealth {
             Self::Healthy => "healthy",
             Self::Pending => "pending",
             Self::Failed => "failed",
+            Self::Pinned => "pinned",
             Self::Silent => "silent",
             Self::Manual => "manual",
             Self::Unknown => "unknown",
@@ -65,17 +68,13 @@ pub struct Rollout {
     /// The subclusters that get the revision in rings. For `global`, the others too.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub subclusters: Vec<SubclusterRollout>,
-    /// The revision is reverted unless it is confirmed within this time. Absent also after a confirmation that counts
-    /// for the rings so far.
+    /// The revision is pinned unless it is confirmed within this time, which begins when the last ring has it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "schema", schema(value_type = Option<String>))]
     pub confirm_within: Option<HumanDuration>,
-    /// That time does not run, because a restore has paused it.
+    /// That time does not run, because a restore or an upgrade has paused it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub confirm_paused: bool,
-    /// It is confirmed for the rings so far, and needs another confirmation in the next ring.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub confirm_again: bool,
     /// Whether the caller may confirm it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub may_confirm: bool,
@@ -119,10 +118,19 @@ pub enum RolloutStage {
     Paused,
     /// It has reached all nodes.
     Done,
-    /// It has failed, and an operator has to decide how it is reverted.
+    /// The services that it changes are pinned to earlier revisions.
     Stopped,
-    /// It has failed, and the nodes have their former configuration.
+    /// A later commit has undone it.
     Reverted,
+    /// It has failed, and the nodes have got its correction.
+    Replaced,
+}
+
+impl RolloutStage {
+    /// Whether further nodes are going to get the revision, or its rollout may still pin it.
+    pub fn is_underway(self) -> bool {
+        matches!(self, Self::Waiting | Self::Running | Self::Paused)
+    }
 }
 
 impl fmt::Display for RolloutStage {
@@ -134,6 +142,7 @@ impl fmt::Display for RolloutStage {
             Self::Done => "done",
             Self::Stopped => "stopped",
             Self::Reverted => "reverted",
+            Self::Replaced => "replaced",
         })
     }
 }
@@ -149,30 +158,28 @@ pub struct SubclusterRollout {
     /// The revision of the repository whose rollout comes first.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub behind: Option<u64>,
-    /// No rollout begins before an operator decides: `reason` says what about.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub blocked: bool,
+    /// Present while it is `stopped`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stop: Option<Stop>,
     /// The subcluster has no `.rollout.toml`, so there is nothing to pause or promote.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub at_once: bool,
-    /// In their order. Empty before the rollout has begun, and some time after it has ended.
+    /// In their order, while its rollout runs. They have only the nodes on which the rollout changes something.
     pub rings: Vec<RolloutRing>,
     /// What is left of the hold of the newest ring. Absent until its nodes are healthy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "schema", schema(value_type = Option<String>))]
     pub hold_left: Option<HumanDuration>,
-    /// While its rollout runs: all revisions of the repository that it brings, except the cluster's own commits and
-    /// those that are reverted. Stopping the rollout reverts these.
+    /// While its rollout runs: all revisions of the repository that it brings, except the cluster's own commits.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub changes: Vec<u64>,
-    /// Those of them that are reverted unless they are confirmed now.
+    /// Those of them that wait for a confirmation.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unconfirmed: Vec<u64>,
     /// While its rollout runs: the revision that the nodes had before.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub from: Option<u64>,
-    /// The revision has failed, and the nodes get this later one instead, which changes the same lines. The state is
-    /// `reverted` then, although the cluster has committed no revert.
+    /// While it is `replaced`: the later revision that changes the same lines.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub corrected_by: Option<u64>,
     /// The commits of users that the running rollout brings. A revision that is `waiting` is queued behind them.
@@ -184,6 +191,27 @@ pub struct SubclusterRollout {
     pub ahead_hold_left: Option<HumanDuration>,
 }
 
+impl SubclusterRollout {
+    pub fn new(subcluster: String, state: RolloutStage) -> Self {
+        Self {
+            subcluster,
+            state,
+            reason: None,
+            behind: None,
+            stop: None,
+            at_once: false,
+            rings: Vec::new(),
+            hold_left: None,
+            changes: Vec::new(),
+            unconfirmed: Vec::new(),
+            from: None,
+            corrected_by: None,
+            running: Vec::new(),
+            ahead_hold_left: None,
+        }
+    }
+}
+
 /// A revision in the history of rollouts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
@@ -191,7 +219,7 @@ pub struct RolloutSummary {
     pub revision: u64,
     /// As in the revision's rollout, but without their rings.
     pub subclusters: Vec<SubclusterRollout>,
-    /// The revision is reverted unless it is confirmed.
+    /// The revision waits for its confirmation.
     pub unconfirmed: bool,
     /// Present on request, if the caller may read the reports of the nodes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -207,6 +235,8 @@ pub struct NodeCounts {
     pub healthy: u64,
     /// The nodes that have failed with this revision.
     pub failed: u64,
+    /// The other nodes from which a stop keeps it.
+    pub pinned: u64,
     /// The nodes on which it waits behind the failure of another revision.
     pub blocked: u64,
     /// These other revisions, such as `r4 of default`.
@@ -233,9 +263,9 @@ pub struct RolloutRing {
 pub enum RolloutAction {
     /// No further ring begins.
     Pause,
-    /// Go on after a pause, or after a revert that conflicts was made by hand.
+    /// Go on after a pause.
     Resume,
-    /// Stop and revert.
+    /// Pin all that the rollout changes.
     Abort,
     /// Go on to the next ring at once.
     Promote,
@@ -252,7 +282,7 @@ pub struct RolloutRequest {
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct ConfirmRequest {
-    /// Default: the caller's own commit that waits for its confirmation, or else the only one that does.
+    /// Default: the caller's own commit that waits for its confirmation.
     #[serde(default)]
     pub revision: Option<u64>,
 }
@@ -263,8 +293,6 @@ pub struct ConfirmRequest {
 pub struct ConfirmResponse {
     /// Its revisions by repository.
     pub revisions: BTreeMap<String, u64>,
-    /// Subclusters in which rings are still to come: there the time begins anew, and it has to be confirmed again.
-    pub to_come: Vec<String>,
 }
 
 /// A revision on one node.

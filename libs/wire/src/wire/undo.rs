@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::Target;
+use super::verdicts::RunningCommit;
 
 /// A target as a node's agent gets it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,12 +30,12 @@ pub struct Timers {
     pub hold_ms: Option<u64>,
 }
 
-/// A revision of a target that the cluster reverts unless it is confirmed, or is about to revert.
+/// A revision of a target that the cluster pins unless it is confirmed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Unconfirmed {
     pub repo: String,
     pub revision: u64,
-    /// Absent while the timer is paused: the revision is confirmed for the rings so far.
+    /// Absent while the timer is paused.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub remaining_ms: Option<u64>,
 }
@@ -70,19 +71,6 @@ impl Revert {
     }
 }
 
-/// The commit that `POST /api/v1/confirm` has confirmed.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
-pub struct ConfirmedCommit {
-    /// Its revisions by repository.
-    pub revisions: BTreeMap<String, u64>,
-    /// Subclusters in which rings are still to come: there the time begins anew, and it has to be confirmed again.
-    pub to_come: Vec<String>,
-    /// Its author, if that is not the caller.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub author: Option<String>,
-}
-
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
@@ -92,7 +80,7 @@ pub struct AbortRequest {
     pub revision: Option<u64>,
 }
 
-/// What the cluster reverts after an abort.
+/// What an abort has pinned, or a retry rolls out again.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct Aborted {
@@ -100,15 +88,74 @@ pub struct Aborted {
     pub revisions: BTreeMap<String, Vec<u64>>,
 }
 
-/// A revision that the cluster has reverted.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct RetryRequest {
+    /// Only the stop that pins this service. Default: all stops.
+    #[serde(default)]
+    pub service: Option<String>,
+}
+
+/// Services that are pinned to earlier revisions, until a person commits a fix, reverts, or retries.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct Stop {
+    pub subcluster: String,
+    /// The repository of `revision`.
+    pub repo: String,
+    /// The newest revision that has failed, or that a person has named.
     pub revision: u64,
-    pub reason: String,
     /// The author of that revision, as `Name <mail>`.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
     pub author: String,
+    pub cause: StopCause,
+    pub reason: String,
+    /// The first of the nodes that have failed.
+    pub failed: Vec<String>,
+    /// Such as `nginx stays at r7 on all nodes`.
+    pub pinned: String,
+    /// All commits that it holds back.
+    pub commits: Vec<RunningCommit>,
+    /// Nodes that had these commits are still rolling back.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub returning: bool,
+}
+
+impl Stop {
+    /// Says how a person ends it.
+    pub fn remedy(&self) -> String {
+        let Self { repo, revision, subcluster, .. } = self;
+        let option = |name: &str| if name == "default" { String::new() } else { format!(" --repo {name}") };
+        let revert = format!("`eccfg revert --commit r{revision}{}`", option(repo));
+        let retry = format!("`eccfg rollout retry{}`", option(subcluster));
+        match self.cause {
+            StopCause::Failed | StopCause::Silence => {
+                format!("commit a fix, or run {revert}; if the change is not the cause, run {retry}")
+            }
+            StopCause::Reverted => "the next rollout brings the revert".to_owned(),
+            StopCause::Aborted | StopCause::Unconfirmed | StopCause::Upgrade => {
+                format!("run {revert}, or send the change again with {retry}")
+            }
+        }
+    }
+}
+
+/// Why services are pinned.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+#[serde(rename_all = "lowercase")]
+pub enum StopCause {
+    /// A ring has failed.
+    Failed,
+    /// Many nodes have become unreachable during the rollout.
+    Silence,
+    /// A queued commit undoes the change.
+    Reverted,
+    Aborted,
+    /// The change was not confirmed in time.
+    Unconfirmed,
+    /// The change had not reached all nodes when the servers were upgraded.
+    Upgrade,
 }
 
 /// Whether a server reaches the machine of another member.

@@ -43,7 +43,7 @@ pub struct ServiceVerdict {
 }
 
 /// A commit in a running rollout.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct RunningCommit {
     pub repo: String,

@@ -13,14 +13,13 @@ use ec_wire::{BlamedRevision, NodeFailure, NodeReport, SecretInfo, ServiceHealth
 use ecconfigd_replica::access::Review;
 use ecconfigd_replica::core::{Core, Group};
 use ecconfigd_replica::entry::{
-    BackupRecord, ConfirmationRecord, FindingRecord, NodeName, NodeRecord, PoolRecord, RepoName, RepoRecord,
-    RevertRecord, Rollout, TokenRecord,
+    BackupRecord, Confirmation, FindingRecord, NodeName, NodeRecord, PoolRecord, RepoName, RepoRecord, Rollout,
+    TokenRecord,
 };
 use ecconfigd_replica::environment::now_ms;
 use ecconfigd_replica::error::Result;
 use ecconfigd_replica::node_entries::owed::Owed;
 use ecconfigd_replica::pool_silence::Outage;
-use ecconfigd_replica::rollout::{Pause, TakenAlong};
 use ecconfigd_replica::verdict::evidence::{Contacts, NodeEvidence, parse_reports};
 use jiff::Timestamp;
 
@@ -55,17 +54,14 @@ pub(super) struct Facts {
     pub backup_taken_ms: Option<u64>,
     pub authority: AuthorityFacts,
     pub repos: Vec<RepoFacts>,
-    /// The newest of each subcluster with rings.
+    /// The running ones, by subcluster.
     pub rollouts: BTreeMap<RepoName, Rollout>,
-    /// By subcluster. A pause may have outlasted its rollout.
-    pub pauses: BTreeMap<RepoName, Pause>,
-    pub taken_along: Vec<TakenAlong>,
+    pub stops: Vec<Stop>,
     pub secrets: std::result::Result<Vec<SecretInfo>, String>,
     pub secret_notice: std::time::Duration,
     /// The API tokens that programs have used.
     pub used_tokens: Vec<TokenRecord>,
-    pub owed_reverts: Vec<RevertRecord>,
-    pub confirmations: Vec<ConfirmationRecord>,
+    pub confirmations: Vec<Confirmation>,
     pub review: std::result::Result<Arc<Review>, String>,
     pub maintenance: MaintenanceLock,
     pub nodes: Vec<NodeFacts>,
@@ -102,7 +98,6 @@ pub(super) struct ServerNames {
 pub(super) struct RepoFacts {
     pub name: RepoName,
     pub record: Arc<RepoRecord>,
-    pub stops: Vec<Stop>,
     /// `None` without a source.
     pub source: std::result::Result<Option<SourceStatus>, String>,
     /// It is from an earlier release, and has not chosen the rules of its templates.
@@ -138,14 +133,11 @@ impl Facts {
     /// Blocks.
     pub fn read(app: &App, contacts: &Contacts, needs: &Arc<RequiredDaemons>) -> Result<Self> {
         let core = &app.core;
-        let repo = |(name, record)| {
-            Ok(RepoFacts {
-                stops: core.rollouts().stops(&name)?,
-                source: core.sources().standing(&name).map_err(|error| error.to_string()),
-                lacks_template_rules: lacks_template_rules(app, &name),
-                name,
-                record,
-            })
+        let repo = |(name, record)| RepoFacts {
+            source: core.sources().standing(&name).map_err(|error| error.to_string()),
+            lacks_template_rules: lacks_template_rules(app, &name),
+            name,
+            record,
         };
         let node = |record| NodeFacts::read(core, record, contacts, needs);
         let survey = locked(&app.findings.survey).clone();
@@ -162,15 +154,13 @@ impl Facts {
             scheduled_backup: core.backups().record(),
             backup_taken_ms: core.diagnosis().backup_taken_ms()?,
             authority: AuthorityFacts::read(app)?,
-            repos: core.repos().all().into_iter().map(repo).collect::<Result<_>>()?,
+            repos: core.repos().all().into_iter().map(repo).collect(),
             recorded: core.diagnosis().findings()?,
-            rollouts: core.rollouts().newest(),
-            pauses: core.rollouts().pauses(),
-            taken_along: core.rollouts().taken_along()?,
+            rollouts: core.rollouts().running(),
+            stops: core.rollouts().stops(false)?,
             secrets: core.secrets().all().map_err(|error| error.to_string()),
             secret_notice: app.limits.current().secret_notice,
             used_tokens: token_uses::of_programs(core)?,
-            owed_reverts: core.rollouts().owed_reverts(),
             confirmations: core.rollouts().confirmations(),
             review: core.review().map_err(|error| error.to_string()),
             maintenance: core.maintenance_lock()?,

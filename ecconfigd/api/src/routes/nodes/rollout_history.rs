@@ -12,7 +12,7 @@ use serde::Deserialize;
 use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
 
-use super::rollouts::{authorize_following, authorize_reports, show_running};
+use super::rollouts::{authorize_following, authorize_reports, hide_reasons, show_running};
 use super::undo::Range;
 use crate::accounts::{Action, Caller, authorize};
 use crate::app::App;
@@ -72,7 +72,10 @@ async fn list(
             for stage in &mut subclusters {
                 stage.rings.clear();
                 show_running(&shared, &caller, stage);
-                stage.reason = stage.reason.take().filter(|_| sees_reasons);
+                if !sees_reasons {
+                    hide_reasons(stage);
+                    stage.reason = None;
+                }
             }
             let unconfirmed = core.rollouts().confirm_within(&repo, revision).is_some();
             summaries.push(RolloutSummary { revision, subclusters, unconfirmed, counts });
@@ -94,6 +97,7 @@ fn count(repo: &str, revision: u64, verdicts: &[RolloutNode]) -> NodeCounts {
                 counts.blocked += 1;
                 blockers.insert(blocker.to_string());
             }
+            (NodeHealth::Pinned, _) => counts.pinned += 1,
             _ => {}
         }
     }

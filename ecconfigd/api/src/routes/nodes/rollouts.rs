@@ -13,9 +13,10 @@ use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use config_documents::schema::rollout_policy;
+use ec_wire::verdict::RunningCommit;
 use ec_wire::{
     ConfirmRequest, ConfirmResponse, NodeHealth, Problem, RevisionSpec, Rollout, RolloutAction, RolloutNode,
-    RolloutRequest, RolloutStage, RolloutState, SubclusterRollout,
+    RolloutRequest, RolloutStage, RolloutState, Stop, SubclusterRollout,
 };
 use ecconfigd_replica::entry::RepoName;
 use ecconfigd_replica::verdict::effects::Scope;
@@ -275,7 +276,7 @@ fn nodes_of(
     stages.values_mut().for_each(|stage| show_running(app, caller, stage));
     // A reason may quote a node of any subcluster.
     if only.is_some() && authorize_reports(app, caller, repo, None).is_err() {
-        stages.values_mut().for_each(|stage| hide(&mut stage.reason));
+        stages.values_mut().for_each(hide_reasons);
     }
 
     let effects = app.core.effects();
@@ -293,7 +294,8 @@ fn nodes_of(
     }
     // The next ring of a rollout whose first rings have no agents begins at once.
     let is_beginning = |stage: &SubclusterRollout| match stage.state {
-        RolloutStage::Waiting => !stage.blocked,
+        RolloutStage::Waiting => true,
+        RolloutStage::Stopped => stage.stop.as_ref().is_some_and(|stop| stop.returning),
         RolloutStage::Running => {
             let mut reached = stage.rings.iter().filter(|ring| ring.reached).flat_map(|ring| &ring.nodes);
             // A hold may take hours, and nodes that are updated by hand have nothing more to say.
@@ -315,8 +317,8 @@ fn nodes_of(
             stage.state = RolloutStage::Running;
         }
     }
-    let pauses = app.core.rollouts().pauses();
-    let paused = stages.keys().filter(|name| pauses.contains_key(*name)).map(ToString::to_string).collect();
+    let is_paused = |name: &&RepoName| app.core.rollouts().is_paused(name);
+    let paused = stages.keys().filter(is_paused).map(ToString::to_string).collect();
     let subclusters = stages.into_values().collect();
     let confirm_within = app.core.rollouts().confirm_within(repo, revision);
     let unused = !nodes.is_empty() && effects.is_unused(repo, revision).unwrap_or_default();
@@ -328,7 +330,6 @@ fn nodes_of(
         subclusters,
         confirm_within,
         confirm_paused: app.core.rollouts().is_confirmation_paused(repo, revision),
-        confirm_again: app.core.rollouts().is_confirmed_so_far(repo, revision),
         may_confirm: false,
         unused,
         paused,
@@ -343,9 +344,38 @@ fn nodes_of(
 
 /// Marks the caller's own commits, and leaves out those of repositories that the caller may not follow.
 pub(crate) fn show_running(app: &App, caller: &Caller, stage: &mut SubclusterRollout) {
+    show_commits(app, caller, &mut stage.running);
+    if let Some(stop) = &mut stage.stop {
+        show_stop(app, caller, stop);
+    }
+}
+
+pub(super) fn show_stop(app: &App, caller: &Caller, stop: &mut Stop) {
+    show_commits(app, caller, &mut stop.commits);
+    if !may_follow(caller, &stop.repo) {
+        HIDDEN.clone_into(&mut stop.author);
+    }
+}
+
+fn show_commits(app: &App, caller: &Caller, commits: &mut Vec<RunningCommit>) {
     let author = caller.author(app.cluster()).to_string();
-    stage.running.retain(|commit| commit.repo.parse().is_ok_and(|repo| authorize_following(caller, &repo).is_ok()));
-    stage.running.iter_mut().for_each(|commit| commit.own = commit.author == author);
+    commits.retain(|commit| may_follow(caller, &commit.repo));
+    for commit in commits {
+        commit.own = commit.author == author;
+    }
+}
+
+fn may_follow(caller: &Caller, repo: &str) -> bool {
+    repo.parse().is_ok_and(|repo| authorize_following(caller, &repo).is_ok())
+}
+
+/// Removes what nodes have written, and the names of their services.
+pub(super) fn hide_reasons(stage: &mut SubclusterRollout) {
+    hide(&mut stage.reason);
+    if let Some(stop) = &mut stage.stop {
+        HIDDEN.clone_into(&mut stop.reason);
+        "services stay at an earlier revision".clone_into(&mut stop.pinned);
+    }
 }
 
 fn hide(text: &mut Option<String>) {
@@ -364,7 +394,7 @@ fn hide_texts(rollout: &mut Rollout) {
         node.overridden_by.iter_mut().for_each(|path| "a file that is hidden from this account".clone_into(path));
     }
     rollout.unproven.iter_mut().for_each(|line| HIDDEN.clone_into(line));
-    rollout.subclusters.iter_mut().for_each(|stage| hide(&mut stage.reason));
+    rollout.subclusters.iter_mut().for_each(hide_reasons);
 }
 
 /// Says in the reason, which clients of every release show, where another revision is to blame.
@@ -410,14 +440,11 @@ async fn change_rollout(
     if app.core.rollouts().command(&caller.actor(), &repo, request.action, caller.name()).await? {
         return Ok(StatusCode::NO_CONTENT);
     }
-    let message = match request.action {
-        RolloutAction::Resume => format!("no rollout of {repo} is running, and no revert is in conflict"),
-        _ => format!("no rollout of {repo} is running"),
-    };
+    let message = format!("no rollout of {repo} is running");
     Err(ApiError::new(Code::NotPossible, message).hint("`eccfg rollout` shows the newest revision"))
 }
 
-/// Confirms a commit that would be reverted otherwise.
+/// Confirms a commit that would be pinned otherwise.
 ///
 /// It takes the permissions that the commit took.
 #[utoipa::path(post, path = "/api/v1/repos/{repo}/confirm", tag = "commits", operation_id = "confirm",
@@ -442,7 +469,7 @@ async fn confirm(
     app.core.sources().check_confirmed(confirmed.revisions.keys().cloned().collect()).await;
     let revisions: BTreeMap<String, u64> =
         confirmed.revisions.into_iter().map(|(repo, revision)| (repo.to_string(), revision)).collect();
-    Ok(JsonBody(ConfirmResponse { revisions, to_come: confirmed.to_come.iter().map(ToString::to_string).collect() }))
+    Ok(JsonBody(ConfirmResponse { revisions }))
 }
 
 #[cfg(test)]

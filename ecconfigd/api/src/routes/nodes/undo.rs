@@ -1,4 +1,4 @@
-//! Taking changes back, and keeping them: reverts, aborts, confirmations, and what a node asks before it accepts one.
+//! Taking changes back, and keeping them: reverts, stops, aborts, confirmations, and what a node asks before it accepts one.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -8,8 +8,7 @@ use axum::Json as JsonBody;
 use axum::extract::State;
 use config_documents::schema::rollout_policy;
 use ec_wire::changes::{ChangesRequest, NodeChanges};
-use ec_wire::redo::OwnRevert;
-use ec_wire::{AbortRequest, Aborted, ConfirmedCommit, Problem, Reach, Revert, Stop};
+use ec_wire::{AbortRequest, Aborted, ConfirmResponse, Problem, Reach, RetryRequest, Revert, Stop};
 use ecconfigd_replica::entry::{NodeName, RepoName};
 use http::StatusCode;
 use serde::Deserialize;
@@ -27,15 +26,16 @@ use crate::routes::erased::routes;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Payload for AbortRequest {}
+impl Payload for RetryRequest {}
 impl Payload for ChangesRequest {}
 
 pub(crate) fn routes() -> OpenApiRouter<Arc<App>> {
     OpenApiRouter::new()
         .routes(routes!(reverts))
         .routes(routes!(stops))
-        .routes(routes!(own_reverts))
         .routes(routes!(changes))
         .routes(routes!(abort))
+        .routes(routes!(retry))
         .routes(routes!(skip_holds))
         .routes(routes!(confirm_own))
         .routes(routes!(reach))
@@ -77,10 +77,12 @@ async fn reverts(
     app.blocking(move || Ok(JsonBody(core.rollouts().reverts(&repo, range)?))).await
 }
 
-/// Lists what the cluster has reverted since a user's commit last reached all nodes.
+/// Lists the stops of a subcluster: the services that are pinned to earlier revisions.
+///
+/// For `global`, those of all subclusters that hold one of its revisions back.
 #[utoipa::path(get, path = "/api/v1/repos/{repo}/stops", tag = "nodes", operation_id = "listStops",
     params(("repo" = String, Path, description = "The repository")), responses(
-    (status = 200, description = "The revisions with their reasons, oldest first", body = Vec<Stop>),
+    (status = 200, description = "The stops, oldest first", body = Vec<Stop>),
 ))]
 async fn stops(
     State(app): State<Arc<App>>,
@@ -89,43 +91,17 @@ async fn stops(
 ) -> Result<JsonBody<Vec<Stop>>, ApiError> {
     authorize(&caller, Action::Read(&repo))?;
     app.core.repos().get_or_catch_up(&repo).await?;
-    let core = app.core.clone();
-    let reads_reports =
-        core.nodes().all().iter().all(|node| authorize(&caller, Action::ReadReports(&node.name)).is_ok());
+    let reads_reports = super::rollouts::authorize_reports(&app, &caller, &repo, None).is_ok();
+    let shared = Arc::clone(&app);
     let read = move || {
-        let mut stops = Vec::new();
-        for stop in core.rollouts().stops(&repo)? {
-            stops.push(if reads_reports { core.rollouts().with_whole_reason(&repo, stop)? } else { stop });
+        let mut stops = shared.core.rollouts().stops(reads_reports)?;
+        stops.retain(|stop| {
+            stop.subcluster == repo.as_str() || stop.commits.iter().any(|commit| commit.repo == repo.as_str())
+        });
+        for stop in &mut stops {
+            super::rollouts::show_stop(&shared, &caller, stop);
         }
         Ok(JsonBody(stops))
-    };
-    app.blocking(read).await
-}
-
-/// Lists the caller's revisions that the cluster has reverted since the caller's last commit, in the last seven days.
-#[utoipa::path(get, path = "/api/v1/repos/{repo}/own-reverts", tag = "nodes", operation_id = "listOwnReverts",
-    params(("repo" = String, Path, description = "The repository"), Range), responses(
-    (status = 200, description = "The revisions, oldest first", body = Vec<OwnRevert>),
-))]
-async fn own_reverts(
-    State(app): State<Arc<App>>,
-    caller: Caller,
-    Path(repo): Path<RepoName>,
-    Query(range): Query<Range>,
-) -> Result<JsonBody<Vec<OwnRevert>>, ApiError> {
-    super::rollouts::authorize_following(&caller, &repo)?;
-    let newest = app.core.repos().get_or_catch_up(&repo).await?.head.revision;
-    let upto = range.upto.unwrap_or(newest).min(newest);
-    let author = caller.author(app.cluster());
-    let core = app.core.clone();
-    let read = move || {
-        let mut reverts = core.rollouts().own_reverts(&repo, &author, upto)?;
-        reverts.retain(|revert| Some(revert.revision) > range.after);
-        // Two accounts can have the same name and address.
-        for revert in &mut reverts {
-            revert.paths.retain(|path| authorize(&caller, Action::ReadPath(&repo, path.as_bytes())).is_ok());
-        }
-        Ok(JsonBody(reverts))
     };
     app.blocking(read).await
 }
@@ -149,12 +125,12 @@ async fn changes(
     app.blocking(move || Ok(JsonBody(core.node_changes(&record, &request)?))).await
 }
 
-/// Has the cluster revert a revision that waits for its confirmation, or has not passed all rings.
+/// Pins the services of a revision that waits for its confirmation, or has not passed all rings.
 ///
-/// Other revisions of the same rollout begin again in the first ring.
+/// Commits that change the same services are pinned with it. The rest of its rollout goes on.
 #[utoipa::path(post, path = "/api/v1/repos/{repo}/abort", tag = "nodes", operation_id = "abortRevision",
     params(("repo" = String, Path, description = "The repository")), request_body = AbortRequest, responses(
-    (status = 200, description = "What is reverted", body = Aborted),
+    (status = 200, description = "What is pinned", body = Aborted),
     (status = 409, description = "There is nothing to abort, or several things", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn abort(
@@ -188,16 +164,45 @@ async fn abort(
     Ok(JsonBody(Aborted { revisions }))
 }
 
-/// Ends the holds of the running rollouts that bring a revert.
+/// Rolls pinned commits out again.
+///
+/// It takes the permissions that these commits took.
+#[utoipa::path(post, path = "/api/v1/repos/{repo}/retry", tag = "nodes", operation_id = "retryRollout",
+    params(("repo" = String, Path, description = "The repository")), request_body = RetryRequest, responses(
+    (status = 200, description = "What the next rollout brings", body = Aborted),
+    (status = 409, description = "Nothing is pinned", body = Problem, content_type = "application/problem+json"),
+))]
+async fn retry(
+    State(app): State<Arc<App>>,
+    caller: Caller,
+    Path(repo): Path<RepoName>,
+    Json(request): Json<RetryRequest>,
+) -> Result<JsonBody<Aborted>, ApiError> {
+    authorize(&caller, Action::Commit(&repo))?;
+    app.core.repos().get_or_catch_up(&repo).await?;
+    let message = match &request.service {
+        Some(service) => format!("{} is not pinned in {repo}", ec_wire::text::printable(service)),
+        None => format!("nothing is pinned in {repo}"),
+    };
+    let Some(revisions) = app.core.rollouts().retry(&caller.actor(), &repo, request.service).await? else {
+        return Err(ApiError::new(Code::NotPossible, message).hint("`eccfg rollout` shows what is pinned"));
+    };
+    let mut retried = Aborted::default();
+    for (repo, revision) in revisions {
+        retried.revisions.entry(repo.to_string()).or_default().push(revision);
+    }
+    Ok(JsonBody(retried))
+}
+
+/// Ends the holds of the running rollouts that bring a revision.
 ///
 /// It needs the permission that `promote` needs. Each ring still has to become healthy.
 #[utoipa::path(post, path = "/api/v1/repos/{repo}/rollouts/{revision}/skip-holds", tag = "nodes", operation_id = "skipHolds",
     params(
         ("repo" = String, Path, description = "The repository"),
-        ("revision" = u64, Path, description = "The revision of the revert"),
+        ("revision" = u64, Path, description = "The revision"),
     ), responses(
     (status = 204, description = "Done, or no running rollout brings the revision"),
-    (status = 409, description = "The rollout brings more than reverts", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn skip_holds(
     State(app): State<Arc<App>>,
@@ -210,14 +215,14 @@ async fn skip_holds(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Confirms the caller's own commit in whichever repository, or else the only one that waits.
+/// Confirms the caller's own commit in whichever repository.
 ///
 /// It takes the permissions that the commit took.
 #[utoipa::path(post, path = "/api/v1/confirm", tag = "commits", operation_id = "confirmOwn", responses(
-    (status = 200, description = "Confirmed", body = ConfirmedCommit),
-    (status = 409, description = "No commit waits, or several do", body = Problem, content_type = "application/problem+json"),
+    (status = 200, description = "Confirmed", body = ConfirmResponse),
+    (status = 409, description = "No commit of the caller waits, or several do", body = Problem, content_type = "application/problem+json"),
 ))]
-async fn confirm_own(State(app): State<Arc<App>>, caller: Caller) -> Result<JsonBody<ConfirmedCommit>, ApiError> {
+async fn confirm_own(State(app): State<Arc<App>>, caller: Caller) -> Result<JsonBody<ConfirmResponse>, ApiError> {
     let may_commit = |repo: &RepoName| authorize(&caller, Action::Commit(repo)).is_ok();
     let repos: BTreeSet<RepoName> =
         app.core.repos().all().into_iter().map(|(name, _)| name).filter(may_commit).collect();
@@ -229,10 +234,8 @@ async fn confirm_own(State(app): State<Arc<App>>, caller: Caller) -> Result<Json
             .hint("it was confirmed, or its time is over: see `eccfg rollout`")
     })?;
     app.core.sources().check_confirmed(confirmed.revisions.keys().cloned().collect()).await;
-    Ok(JsonBody(ConfirmedCommit {
+    Ok(JsonBody(ConfirmResponse {
         revisions: confirmed.revisions.into_iter().map(|(repo, revision)| (repo.to_string(), revision)).collect(),
-        to_come: confirmed.to_come.iter().map(ToString::to_string).collect(),
-        author: (confirmed.user != caller.name()).then_some(confirmed.author),
     }))
 }
 

@@ -55,7 +55,7 @@ pub(crate) fn routes() -> OpenApiRouter<Arc<App>> {
 #[derive(Debug, Default, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 struct Delivery {
-    /// Revert the commit unless it is confirmed within this time, such as `10m`.
+    /// Pin the commit unless it is confirmed within this time, such as `10m`.
     #[param(value_type = Option<String>)]
     confirm: Option<HumanDuration>,
     /// Commit although the repository has a source. The value is the reason, for the audit log.
@@ -140,7 +140,7 @@ async fn commit(
     deliver(app, caller, request, delivery.confirm).await
 }
 
-/// Commits. With `confirm`, the cluster reverts the commit unless it is confirmed within that time.
+/// Commits. With `confirm`, the cluster pins the commit unless it is confirmed within that time.
 pub(super) async fn deliver(
     app: &App,
     caller: &Caller,

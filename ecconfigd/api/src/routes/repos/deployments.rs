@@ -49,7 +49,7 @@ pub(crate) fn routes() -> OpenApiRouter<Arc<App>> {
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 struct DeployQuery {
-    /// Revert the deployment unless it is confirmed within this time, such as `10m`.
+    /// Pin the deployment unless it is confirmed within this time, such as `10m`.
     #[param(value_type = Option<String>)]
     confirm: Option<HumanDuration>,
 }

@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use config_documents::hint;
+use ec_wire::Rollout;
 use ec_wire::released_texts::NOTE;
 use ec_wire::remedies::remedy_for;
 use ec_wire::units::HumanDuration;
-use ec_wire::verdict::{self, NodeOutcome};
-use ec_wire::{RevisionSpec, Rollout, redo};
+use ec_wire::verdict;
 use ecconfigd_replica::entry::RepoName;
 
 use crate::accounts::Caller;
@@ -67,17 +67,15 @@ impl PushOptions {
         let mut lines = Vec::new();
         if let Some(within) = self.confirm.map(HumanDuration::from) {
             lines.push(format!(
-                "the cluster reverts r{revision} in {within}; `eccfg confirm {revision} --repo {repo}` keeps it"
+                "the nodes roll r{revision} back after {within}; `eccfg confirm {revision} --repo {repo}` keeps it"
             ));
         }
         lines.extend(hand_edit_notes(app, caller, repo, revision).await.into_iter().map(|note| note.message));
-        lines.extend(partial_redo_notes(app, caller, repo, revision).await);
         if let Some(timeout) = self.wait {
             match until_done(app, caller, repo, revision, timeout).await {
                 Ok(rollout) => {
                     lines.extend(verdict::lines(&rollout));
                     lines.extend(decision(&rollout));
-                    lines.extend(way_back(app, repo, &rollout).await);
                 }
                 Err(error) => lines.push(format!("cannot follow r{revision} on the nodes: {}", error.problem().detail)),
             }
@@ -88,39 +86,11 @@ impl PushOptions {
     }
 }
 
-/// Names the files that stay reverted, if a push brings back a part of its author's reverted revision.
-async fn partial_redo_notes(app: &App, caller: &Caller, repo: &RepoName, revision: u64) -> Vec<String> {
-    let core = app.core.clone();
-    let repo = repo.clone();
-    let author = caller.author(app.cluster());
-    let find = move || {
-        let Some(revert) = core.rollouts().own_reverts(&repo, &author, revision - 1)?.pop() else {
-            return Ok(Vec::new());
-        };
-        let pushed = core.rollouts().revision(&repo, revision)?.map(|record| record.paths).unwrap_or_default();
-        let left_out = revert.left_out(&pushed.iter().map(String::as_str).collect::<Vec<_>>());
-        Ok(left_out.into_iter().flat_map(|note| [note, redo::in_git(&revert.commits)]).collect())
-    };
-    app.blocking(find).await.unwrap_or_default()
-}
-
 /// Names the commands for the first node that waits for a decision.
 fn decision(rollout: &Rollout) -> Option<String> {
     let mut nodes = rollout.nodes.iter();
     let (name, node) = nodes.find(|(_, node)| verdict::needs_decision(node.state, node.failure.as_ref()))?;
     Some(remedy_for(node.failure.as_ref()?, name, node.reason.as_deref()))
-}
-
-/// Says how a clone gets a pushed revision back, if its failure makes the cluster revert it.
-async fn way_back(app: &App, repo: &RepoName, rollout: &Rollout) -> Option<String> {
-    let has_failed = rollout.nodes.values().any(|node| node.outcome == Some(NodeOutcome::Failed));
-    if !has_failed || rollout.subclusters.iter().all(|stage| stage.at_once) {
-        return None;
-    }
-    let commit = |revision| async move { app.core.repos().resolve(repo, &RevisionSpec::Number(revision)).await.ok() };
-    let before = commit(rollout.revision - 1).await?.commit.to_string();
-    let pushed = commit(rollout.revision).await?.commit.to_string();
-    Some(format!("if the cluster reverts it: {}", redo::in_git(&format!("{before:.10}..{pushed:.10}"))))
 }
 
 /// Says whose commits a pushed revision waits for. A failure only costs the notes.

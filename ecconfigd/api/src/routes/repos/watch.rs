@@ -17,8 +17,8 @@ use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use ec_daemon::client::X_HEARTBEAT;
+use ec_wire::AgentTarget;
 use ec_wire::Timers;
-use ec_wire::changes::Assignment;
 use ec_wire::epoch::X_EPOCH;
 use ec_wire::{RevisionSpec, Target, WatchEvent, X_REVISION};
 use ecconfigd_replica::core::Core;
@@ -218,6 +218,9 @@ struct TargetQuery {
     /// Answer only after a leader has confirmed that this server is up to date.
     #[serde(default)]
     fresh: bool,
+    /// The agent follows pins. Any other gets only the stable revisions, and none while one of its services is pinned.
+    #[serde(default)]
+    pins: bool,
 }
 
 /// Returns a node's target, numbered by the node's own serial; with the same waiting and streaming as watch.
@@ -260,8 +263,8 @@ async fn target(
     let reached = query.min_revision.is_none_or(|min| min <= now.record.serial);
     if !wants_stream && !known && reached {
         if is_timed {
-            let (assignment, _) = app.core.watches().timed_target(&node)?;
-            return Ok(json(assignment.timed.target.serial, json_of(&assignment)));
+            let timed = app.core.watches().timed_target(&node, query.pins)?.ok_or_else(withheld)?;
+            return Ok(json(timed.target.target.serial, json_of(&timed.target)));
         }
         return Ok(json(now.record.serial, now.json.clone()));
     }
@@ -280,7 +283,8 @@ async fn target(
         let poll = query.poll.map(|seconds| Duration::from_secs(seconds.min(MAX_POLL_S)));
         let agent = is_agent.then(|| app.core.agents().open_watch(&node, poll));
         let answers = agent.as_ref().map(|agent| FollowAnswers(agent.stream()));
-        let timed = is_timed.then(|| Timed { core: app.core.clone(), node, sent: None });
+        let timed =
+            is_timed.then(|| Timed { core: app.core.clone(), node, knows_pins: query.pins, sent: None, renewal: None });
         let mut response = event_stream(app, caller, now.record.serial, target_events(targets, timed, agent), permit);
         if let Some(answers) = answers {
             response.extensions_mut().insert(answers);
@@ -337,28 +341,37 @@ fn target_events(
 struct Timed {
     core: Core,
     node: NodeName,
+    knows_pins: bool,
     /// The serial that the agent has, and what tells whether the timers have changed.
     sent: Option<(u64, Timers)>,
+    /// When it gets the same target again.
+    renewal: Option<Instant>,
 }
 
 impl Timed {
     /// Waits for the next event. `None` when the server stops. Cancel safe.
     async fn next(&mut self, targets: &mut TargetWatch) -> Option<Bytes> {
         loop {
-            let (assignment, fixed) = self.core.watches().timed_target(&self.node).ok()?;
-            let serial = assignment.timed.target.serial;
-            let present = Some((serial, fixed));
-            if self.sent != present {
-                self.sent = present;
-                return Some(frame("target", serial, &json_of(&assignment)));
+            let is_due = self.renewal.take_if(|at| *at <= Instant::now()).is_some();
+            if let Some(timed) = self.core.watches().timed_target(&self.node, self.knows_pins).ok()? {
+                let serial = timed.target.target.serial;
+                let present = Some((serial, timed.fixed));
+                if self.sent != present || is_due {
+                    self.sent = present;
+                    self.renewal = timed.renewal.map(|after| Instant::now() + after);
+                    return Some(frame("target", serial, &json_of(&timed.target)));
+                }
             }
-            targets.changed().await?;
+            match self.renewal {
+                Some(at) => tokio::time::timeout_at(at.into(), targets.changed()).await.unwrap_or(Some(()))?,
+                None => targets.changed().await?,
+            }
         }
     }
 }
 
-fn json_of(assignment: &Assignment) -> Bytes {
-    serde_json::to_vec(assignment).expect("a target is JSON").into()
+fn json_of(target: &AgentTarget) -> Bytes {
+    serde_json::to_vec(target).expect("a target is JSON").into()
 }
 
 impl App {
@@ -386,6 +399,11 @@ pub(crate) const EVENT_STREAM: &str = "text/event-stream";
 fn ended() -> ApiError {
     ApiError::new(Code::Unavailable, "the server is stopping, or the watch lagged behind")
         .hint("try again, or ask another server")
+}
+
+fn withheld() -> ApiError {
+    ApiError::new(Code::NotYet, "a service of this node is pinned, and its agent is too old for that")
+        .hint("upgrade the node")
 }
 
 fn no_longer_authenticated() -> ApiError {

@@ -63,7 +63,7 @@ impl Review {
                     }
                 }
                 span.field {
-                    label for="confirm" { "Revert unless I confirm" }
+                    label for="confirm" { "Roll back unless I confirm" }
                     select #confirm name="confirm" {
                         @for (value, text) in CONFIRMATIONS { option value=(value) selected[value == self.confirm] { (text) } }
                     }

@@ -21,7 +21,6 @@ use crate::entry::{NodeName, PoolMemberRecord, PoolRecord, RepoName};
 use crate::error::{Error, Result};
 use crate::node_entries::owed::Owed;
 use crate::node_entries::{Document, NAMED, author, files};
-use crate::rollout::POOL_TRAILER;
 use crate::tree_files::TreeFiles;
 
 /// What a commit for a pool changes.
@@ -144,7 +143,7 @@ fn entries_request(core: &Core, pool: &PoolRecord, nodes: &[NodeName]) -> Result
 
     let clauses = [clause("add", &arriving), clause("mark as ready", &ready), clause("remove", &gone)];
     let title = format!("Pool {}: {}", pool.name, clauses.into_iter().flatten().collect::<Vec<_>>().join("; "));
-    let message = format!("{title}\n\n{POOL_TRAILER}{}\n", pool.name);
+    let message = format!("{title}\n\nPool-Entries: {}\n", pool.name);
     let put = TreeChange::Put { path: path_of(FILE)?, mode: None, content: Content::Bytes(text.into()) };
     let change = RepoChange { base: RevisionSpec::Number(document.head.revision), changes: vec![put] };
     Ok(CommitRequest::new(author(core), message, [(RepoName::global(), change)].into()))

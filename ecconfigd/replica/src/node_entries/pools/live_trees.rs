@@ -3,7 +3,7 @@
 //! The gate judges a commit with the newest revisions. But the entries of pools pass the commits that are still in their
 //! rings, so nodes combine them with older templates, variables and facts. A failure there would stop an innocent rollout.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use config_documents::{MemoryFiles, Overlay};
 use config_plan::gate::{self, ChangeKind, GLOBAL, Proposal, ProposedRepo, RegisteredNode};
@@ -13,7 +13,6 @@ use crate::core::Core;
 use crate::entry::{Head, RepoName};
 use crate::error::{Error, Result};
 use crate::node_entries::files;
-use crate::rollout;
 use crate::state::View;
 
 /// Refuses a new text of `cluster.toml` with which a node could not make the plan of its present target. `global` has the
@@ -21,14 +20,8 @@ use crate::state::View;
 pub(super) fn check(core: &Core, global: Head, text: &str) -> Result<()> {
     let view = core.pools().view();
     for subcluster in view.targets.keys() {
-        let usual = view.targets.get(subcluster).map(|target| &target.record);
-        let ahead = view.ahead.get(subcluster).map(|ahead| &ahead.target.record);
-        let mut checked = BTreeSet::from_iter(view.head(subcluster).map(|newest| newest.revision));
-        let targets = [usual, ahead].into_iter().flatten().map(|target| &target.repos);
-        let staying = rollout::staying_services(&view, subcluster).map(|(_, staying)| &staying.reached);
-        let pinned = view.stops.get(subcluster).into_iter().flat_map(|stops| stops.heads_in(subcluster));
-        for head in targets.chain(staying).filter_map(|heads| heads.get(subcluster).copied()).chain(pinned) {
-            if checked.insert(head.revision) {
+        for head in view.live_heads(subcluster, subcluster).into_values() {
+            if Some(head) != view.head(subcluster) {
                 check_at(core, &view, subcluster, head, global, text)?;
             }
         }
@@ -62,6 +55,6 @@ fn check_at(core: &Core, view: &View, subcluster: &RepoName, head: Head, global:
     if report.is_pass() {
         return Ok(());
     }
-    let hint = format!("nodes run r{} of {subcluster} until a rollout has ended", head.revision);
+    let hint = format!("nodes run r{} of {subcluster} until a rollout or a stop has ended", head.revision);
     Err(Error::Refused { mistakes: report.mistakes.into_iter().map(|found| found.with_hint(&hint).into()).collect() })
 }

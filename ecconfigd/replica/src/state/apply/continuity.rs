@@ -7,7 +7,7 @@ use ec_wire::epoch;
 
 use super::Applying;
 use crate::entry::{
-    Head, MemberRecord, NodeName, NodeRecord, Outcome, RebuildRecord, RepoName, RestoreRecord, TargetRecord,
+    Head, MemberRecord, NodeName, NodeRecord, Outcome, RebuildRecord, RepoName, RestoreRecord, TargetRecord, versions,
 };
 use crate::state::db::StateError;
 use crate::state::keys;
@@ -53,18 +53,19 @@ impl Applying<'_, '_> {
             revisions,
         });
         self.table.put_record(keys::RESTORES, restores)?;
+        self.pause_old_rollouts(epoch)?;
         for (name, record) in self.view.rollouts.clone().iter() {
             let mut record = record.as_ref().clone();
             record.begin_epoch(epoch, self.view.clock_ms);
-            self.put_rollout(name, record)?;
+            self.put_rollouts(name, record)?;
         }
         for (name, target) in self.view.targets.clone().iter() {
             let serial = epoch::renewed(target.record.serial, epoch);
             self.set_target(name, TargetRecord { serial, repos: target.record.repos.clone() })?;
         }
-        let mut reverts = self.view.reverts.as_ref().clone();
-        reverts.pause();
-        self.put_reverts(reverts)?;
+        if self.view.version < versions::PINS {
+            self.pause_reverts()?;
+        }
         self.effects.is_new_epoch = true;
         Ok(Outcome::Done)
     }

@@ -4,9 +4,8 @@ use ec_wire::audit::{Chain, verify};
 use ec_wire::{AuditEntry, AuditResult};
 
 use super::*;
-use crate::entry::{
-    AccountRecord, ActorRecord, AuditEvent, AuditOutcome, GrantRecord, Limits, RefUpdate, RevertsRecord,
-};
+use crate::entry::before_pins::RevertsRecord;
+use crate::entry::{AccountRecord, ActorRecord, AuditEvent, AuditOutcome, GrantRecord, Limits, RefUpdate};
 
 /// A state of the version with an audit log, and a function that applies operations to it.
 fn upgraded(dir: &Path) -> (std::sync::Arc<State>, impl FnMut(Vec<Op>) -> Vec<Outcome>) {

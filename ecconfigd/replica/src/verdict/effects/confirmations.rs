@@ -24,7 +24,7 @@ impl Effects<'_> {
         let mut refusal = None;
         for (repo, &revision) in revisions {
             let followers = self.followers(repo, contacts)?;
-            let has_stops = self.state.view().stops.values().any(|record| !record.stops.is_empty());
+            let has_stops = self.state.view().rollouts.values().any(|record| !record.stops.is_empty());
             if !has_stops && !followers.iter().any(|follower| follower.evidence.has_failed_or_holds()) {
                 continue;
             }
@@ -48,7 +48,7 @@ impl Effects<'_> {
 }
 
 fn is_behind_failure(shown: &RolloutNode, judged: &Judged<'_>) -> bool {
-    if shown.state == NodeHealth::Failed {
+    if matches!(shown.state, NodeHealth::Failed | NodeHealth::Pinned) {
         let is_pinned = |outcome: &Outcome| matches!(outcome, Outcome::Blocked(Obstacle::Pin, _));
         return shown.failure.is_some() || judged.verdict.values().any(is_pinned);
     }
@@ -73,7 +73,7 @@ fn describe(node: &NodeName, agent: &NodeEvidence, verdict: &RolloutNode, repo: 
     let since = blamed.map(|blamed| format!(" with {blamed}")).unwrap_or_default();
     format!(
         "no node runs r{revision} of {repo} yet: on {node}, {failure}{since}. `eccfg wait {revision} --repo {repo}` \
-         names the remedy. Confirm the commit when it has arrived, or revert it with \
+         names the remedy. Confirm the commit when it has arrived, or roll it back with \
          `eccfg rollout abort {revision} --repo {repo}`"
     )
 }

@@ -45,7 +45,12 @@ impl Effects<'_> {
         revisions::node_changes(self.state, &self.state.view(), node, request, compare)
     }
 
-    fn commit_effects(self, node: &NodeRecord, from: &Heads, to: &Heads) -> Result<Option<Vec<CommitEffect>>> {
+    pub(crate) fn commit_effects(
+        self,
+        node: &NodeRecord,
+        from: &Heads,
+        to: &Heads,
+    ) -> Result<Option<Vec<CommitEffect>>> {
         let compare = |before: &Heads, after: &Heads| self.changed_services(node, before, after);
         revisions::commit_effects(self.state, &self.state.view(), from, to, compare)
     }
@@ -138,11 +143,7 @@ impl Effects<'_> {
         to: &Heads,
     ) -> Result<Vec<BlamedRevision>> {
         let mut effects = self.commit_effects(node, from, to)?.unwrap_or_default();
-        effects.retain(|effect| !effect.services.is_empty());
-        if let Some(service) = service {
-            let update = revisions::FailedUpdate { node, service, from, to };
-            effects = update.suspects(self.state, &self.state.view(), &effects)?;
-        }
+        effects.retain(|effect| service.map_or(!effect.services.is_empty(), |name| effect.services.contains(name)));
         let parts = effects.into_iter().flat_map(|effect| effect.parts).filter(|part| part.undone.is_none());
         let mut suspects: Vec<_> =
             parts.map(|part| BlamedRevision { repo: part.repo, revision: part.revision }).collect();

@@ -12,7 +12,6 @@ use super::Effects;
 use crate::entry::{NodeName, NodeRecord, RepoName};
 use crate::error::Result;
 use crate::revisions::{self, Heads};
-use crate::state::View;
 use crate::verdict::evidence::{Contacts, NodeEvidence, is_cut_off};
 use crate::verdict::{self, Change, Outcome, Subject, Verdict, judge};
 
@@ -33,10 +32,11 @@ impl Follower {
         let Some(stage) = stages.get(&self.node.subcluster) else { return false };
         match stage.state {
             RolloutStage::Waiting => true,
-            RolloutStage::Done => false,
-            RolloutStage::Running | RolloutStage::Paused | RolloutStage::Stopped | RolloutStage::Reverted => {
-                let mut later = stage.rings.iter().filter(|ring| !ring.reached).flat_map(|ring| &ring.nodes);
-                later.any(|name| name == self.node.name.as_str())
+            RolloutStage::Done | RolloutStage::Stopped | RolloutStage::Reverted | RolloutStage::Replaced => false,
+            // The nodes that are in no ring get the revision with the last one.
+            RolloutStage::Running | RolloutStage::Paused => {
+                let mut reached = stage.rings.iter().filter(|ring| ring.reached).flat_map(|ring| &ring.nodes);
+                stage.rings.iter().any(|ring| !ring.reached) && !reached.any(|name| name == self.node.name.as_str())
             }
         }
     }
@@ -116,7 +116,7 @@ impl Effects<'_> {
             let stage = stages.get(subcluster);
             let own = followers.iter().filter(|follower| follower.node.subcluster == *subcluster);
             let reached: Vec<_> = own.filter(|follower| !follower.is_to_come(stages)).collect();
-            let case = Case::new(self, subcluster, repo, revision, stage, scope)?;
+            let case = Case { effects: self, subcluster, repo, revision, stage, scope };
             let impacts = case.impacts(&reached);
             for follower in reached {
                 let change = case.change_on(follower, impacts.get(&follower.node.name).map(AsRef::as_ref));
@@ -175,23 +175,9 @@ struct Case<'a> {
     revision: u64,
     stage: Option<&'a SubclusterRollout>,
     scope: Scope,
-    /// It reverts this revision, and a pause keeps both from the nodes' targets.
-    undone: Option<u64>,
 }
 
-impl<'a> Case<'a> {
-    fn new(
-        effects: Effects<'a>,
-        subcluster: &'a RepoName,
-        repo: &'a RepoName,
-        revision: u64,
-        stage: Option<&'a SubclusterRollout>,
-        scope: Scope,
-    ) -> Result<Self> {
-        let undone = revisions::undone_during_pause(effects.state, &effects.state.view(), subcluster, repo, revision)?;
-        Ok(Self { effects, subcluster, repo, revision, stage, scope, undone })
-    }
-
+impl Case<'_> {
     /// A node is missing if the scope does not need its impact, or if the plans cannot be compared.
     fn impacts(&self, followers: &[&Follower]) -> BTreeMap<NodeName, Arc<Impact>> {
         let targets = self.effects.state.view().targets_of(self.subcluster);
@@ -215,7 +201,7 @@ impl<'a> Case<'a> {
             ranges: [(self.repo.to_string(), (self.revision.saturating_sub(1), self.revision))].into(),
             target: view.targets_of(self.subcluster).map(|targets| targets.of(&node.name).api()),
             includes_all: impact.is_none(),
-            had_failed: had_failed(&view, node) || self.blames_other_revision(follower),
+            had_failed: self.blames_other_revision(follower),
             outages: evidence.failed_before().clone(),
             stopped: self.why_stopped(node),
             ..Change::default()
@@ -223,11 +209,6 @@ impl<'a> Case<'a> {
         if let Some(impact) = impact {
             add_impact(&mut change, impact);
             change.overridden.clone_from(&impact.overridden);
-        }
-        if let (Some(undone), Some(target)) = (self.undone, &change.target) {
-            change.ranges =
-                target.unpinned().iter().map(|(repo, head)| (repo.clone(), (head.revision, head.revision))).collect();
-            change.undoes = Some((self.repo.to_string(), undone));
         }
         if self.scope == Scope::WholeNodes {
             self.widen(&mut change, follower);
@@ -264,14 +245,16 @@ impl<'a> Case<'a> {
         })
     }
 
-    /// Without rings, a revision that was corrected after a failure may have run on other nodes.
+    /// A node that has failed has its pin by now, so only the stop knows why.
     fn why_stopped(&self, node: &NodeRecord) -> Option<String> {
-        let stage = self.stage.filter(|stage| matches!(stage.state, RolloutStage::Stopped | RolloutStage::Reverted))?;
+        let stage = self.stage?;
+        if matches!(stage.state, RolloutStage::Reverted | RolloutStage::Replaced) {
+            return Some(format!("the rollout has stopped: {}", stage.reason.as_deref().unwrap_or("it was reverted")));
+        }
         let view = self.effects.state.view();
-        let mut corrections = view.corrections.get(&node.name).into_iter().flatten();
-        let has_failed_here = corrections.any(|record| record.repo == *self.repo && record.revision == self.revision);
-        let has_failed_elsewhere = stage.at_once && stage.corrected_by.is_some() && !has_failed_here;
-        (!has_failed_elsewhere).then(|| stage.reason.clone().unwrap_or_else(|| "it was reverted".to_owned()))
+        let mut stops = view.rollouts.get(self.subcluster)?.stops.iter();
+        let stop = stops.find(|stop| stage.stop.is_some() && stop.holds(self.repo, self.revision))?;
+        stop.failures.iter().find(|failure| failure.node == node.name).map(|failure| failure.reason.clone())
     }
 }
 
@@ -296,10 +279,4 @@ fn waiting_for<'v>(verdict: &'v Verdict, failed: &str) -> Option<&'v str> {
     }
     let is_waiting = |outcome: &Outcome| matches!(outcome, Outcome::Blocked(_, failure) if failure.service.as_deref() == Some(failed));
     verdict.iter().find(|(_, outcome)| is_waiting(outcome)).map(|(subject, _)| subject.name())
-}
-
-/// Whether a node had failed when its ring of the running rollout began.
-fn had_failed(view: &View, node: &NodeRecord) -> bool {
-    let rollout = view.rollouts.get(&node.subcluster).and_then(|record| record.running());
-    rollout.is_some_and(|rollout| rollout.was_failing(&node.name))
 }

@@ -15,6 +15,7 @@ use ec_wire::report::{HeldService, Probation, Report, WARNING_MARK};
 use ec_wire::timestamps;
 use ec_wire::units::HumanDuration;
 use ec_wire::uptime::Uptime;
+use ec_wire::version;
 use ec_wire::{
     FailureCause, Head, MANUAL_STEP, NOT_PROBED, NodeFailure, NodeReport, ReportState, ServiceHealth, ServiceState,
     Target,
@@ -304,6 +305,11 @@ impl NodeEvidence {
     pub fn failure(&self) -> Option<NodeFailure> {
         failure(self.report.as_ref()?)?;
         Some(self.evidence.failure.clone().unwrap_or_else(|| FailureCause::Other.into()))
+    }
+
+    /// Whether its agent is of the previous release, and so follows neither rings nor pins.
+    pub(crate) fn is_previous_release(&self) -> bool {
+        self.report.as_ref().is_some_and(|report| version::known_by(&report.version) < version::NEWEST)
     }
 
     /// True if the node's working copy moves only by hand.

@@ -101,9 +101,9 @@ mod tests {
 
     #[test]
     fn finding_keeps_its_labels_until_its_end() {
-        let sent = body(&samples::reverted_change("Tell @all"), 61_000);
+        let sent = body(&samples::stopped_rollout("Tell @all"), 61_000);
         let labels =
-            json!({"cluster": "prod", "severity": "warning", "alertname": "change-reverted", "subject": "default:r7"});
+            json!({"cluster": "prod", "severity": "warning", "alertname": "rollout-stopped", "subject": "default:r7"});
         for (alert, ends) in [(&sent[0], "1970-01-01T00:06:01.000Z"), (&sent[1], "1970-01-01T00:00:57.000Z")] {
             assert_eq!(alert["labels"], labels);
             assert_eq!(alert["startsAt"], "1970-01-01T00:00:05.000Z");
@@ -124,7 +124,7 @@ mod tests {
 
     #[test]
     fn alert_never_starts_in_the_future() {
-        let [begun, _] = samples::reverted_change("");
+        let [begun, _] = samples::stopped_rollout("");
         assert_eq!(alert(&begun, 1000)["startsAt"], "1970-01-01T00:00:01.000Z");
     }
 }

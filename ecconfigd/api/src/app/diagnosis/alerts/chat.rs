@@ -99,8 +99,8 @@ mod tests {
 
     #[test]
     fn text_has_finding_commit_and_link() {
-        let [begun, ended] = samples::reverted_change("Raise the workers");
-        let expected = "[prod] Warning: The cluster has stopped and reverted a change (change-reverted)\n\
+        let [begun, ended] = samples::stopped_rollout("Raise the workers");
+        let expected = "[prod] Warning: The cluster has stopped and reverted a change (rollout-stopped)\n\
                         r7 of default was reverted\n\
                         r7 of default by Ann, pushed by ci: Raise the workers\n\
                         https://n1:2027/configuration/default/commit/7";
@@ -111,13 +111,13 @@ mod tests {
 
     #[test]
     fn message_names_the_others_of_its_cause() {
-        let [mut notice, _] = samples::reverted_change("");
+        let [mut notice, _] = samples::stopped_rollout("");
         for number in 1..=7 {
             let finding = ClusterFinding { node: Some(format!("web{number}")), ..notice.finding.clone().unwrap() };
             notice.others.push(Content { message: format!("web{number}: it fails"), finding });
         }
         assert!(text(&notice).contains("\nweb4: it fails\nweb5: it fails\nand 2 more\n"), "{}", text(&notice));
-        let last = json!({"code": "change-reverted", "node": "web7", "subject": "default:r7"});
+        let last = json!({"code": "rollout-stopped", "node": "web7", "subject": "default:r7"});
         assert_eq!(body(&notice)["data"]["others"][6], last);
     }
 
@@ -134,7 +134,7 @@ mod tests {
 
     #[test]
     fn title_of_a_commit_mentions_no_channel() {
-        let [begun, _] = samples::reverted_change("<!channel> @all");
+        let [begun, _] = samples::stopped_rollout("<!channel> @all");
         assert!(text(&begun).contains(": &lt;!channel&gt; @\u{200b}all\n"), "{}", text(&begun));
     }
 }

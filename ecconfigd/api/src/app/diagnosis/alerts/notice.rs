@@ -163,8 +163,8 @@ pub(super) mod samples {
     }
 
     /// A finding about a commit with this title from the fifth second on, and its end, which is noticed at the 60th.
-    pub fn reverted_change(title: &str) -> [Notice; 2] {
-        let found = Found::new(&codes::CHANGE_REVERTED, "r7 of default was reverted").about_revision("default", 7);
+    pub fn stopped_rollout(title: &str) -> [Notice; 2] {
+        let found = Found::new(&codes::ROLLOUT_STOPPED, "r7 of default has stopped").about_revision("default", 7);
         let findings = [Tracked { found, since_ms: 5000, is_established: true, silence: None }];
         let mut current = conditions::of_findings(findings.iter(), &[AlertEvent::Finding].into());
         let (key, condition) = current.pop_first().expect("a condition");

@@ -12,7 +12,6 @@ const SUCCESSORS: &[(&[&Kind], &[&Kind])] = &[
     (&[&codes::CERTIFICATE_EXPIRING, &codes::CERTIFICATE_EXPIRED], &[&codes::NODE_CUT_OFF]),
     (&[&codes::SECRET_EXPIRING], &[&codes::SECRET_EXPIRED]),
     (&[&codes::CLOCK_SKEWED], &[&codes::CLOCK_WRONG]),
-    (&[&codes::ROLLOUT_PAUSED], &[&codes::ROLLOUT_LOST_NODES]),
     (SERVER_STATES, SERVER_STATES),
     (DAEMON_STATES, DAEMON_STATES),
     (FAILED_UPDATES, FAILED_UPDATES),

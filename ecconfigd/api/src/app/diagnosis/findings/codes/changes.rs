@@ -23,41 +23,23 @@ kinds! {
     REPOSITORY_FROZEN = warn("repository-frozen", topic::ROLLOUT,
         "A repository is frozen, and accepts no commits",
         "Run `eccfg subcluster thaw {REPO}`.");
-    REVERT_BLOCKED = bad("revert-blocked", topic::ROLLOUT,
-        "A revert is blocked, and holds back all commits",
-        "Read the values from before {REV}, because their author may lack `control`. Commit those that you want, and run \
-         `eccfg rollout resume --repo {REPO}`.");
+    ROLLOUT_STOPPED = bad("rollout-stopped", topic::ROLLOUT,
+        "A rollout has stopped, and services are pinned to an earlier revision",
+        "Commit a fix, or run `eccfg revert --commit {REV} --repo {REPO}`. To send the change again as it is, run \
+         `eccfg rollout retry --repo {REPO}`.");
     ROLLOUT_PAUSED = warn("rollout-paused", topic::ROLLOUT,
         "A rollout is paused, and later commits wait for it",
         "Run `eccfg rollout resume --repo {REPO}`, or `eccfg rollout abort {REV} --repo {REPO}`.");
-    ROLLOUT_LOST_NODES = bad("rollout-lost-nodes", topic::ROLLOUT,
-        "The cluster has paused a rollout, because nodes have become unreachable since it began",
-        "If the change has cut them off, run `eccfg rollout abort --repo {REPO}`. If they are unreachable for another \
-         reason, run `eccfg rollout resume --repo {REPO}`.");
-    CHANGE_TAKEN_ALONG = warn("change-taken-along", topic::ROLLOUT,
-        "A commit is reverted only because a failed commit cannot be reverted without it",
-        "Nothing is wrong with it. Run `eccfg redo {REV} --repo {REPO}` in a working copy, or `git cherry-pick` in a \
-         clone, and commit it as it is. If you no longer need it, run `eccfg silence change-taken-along --subject {SUBJECT} --for 366d \
-         --reason obsolete`.");
-    CHANGE_REVERTED = warn("change-reverted", topic::ROLLOUT,
-        "The cluster has stopped and reverted a change",
-        "`eccfg redo {REV} --repo {REPO}` puts the whole change into a working copy again, as `git cherry-pick` does \
-         in a clone. Correct it, and commit it. The finding clears when any later commit to {REPO} has reached all \
-         nodes.");
     SOURCE_DIFFERS = warn("source-differs", topic::ROLLOUT,
         "A repository differs from the last commit deployed from its git host",
         "Commit the desired configuration on the git host, and deploy it. `eccfg source show {REPO}` lists the \
-         reverted and the direct commits.");
+         direct commits.");
     SOURCE_LACKS_WRITER = warn("source-lacks-writer", topic::ROLLOUT,
         "The only writer of a repository was removed, or has lost its permissions",
         "Restore that account, or name another with `eccfg source set {REPO} --account NAME`. \
          `eccfg source unset {REPO}` opens the repository to all committers.");
     CONFIRMATION_AWAITED = warn("confirmation-awaited", topic::ROLLOUT,
-        "A commit will be reverted unless it is confirmed",
+        "A commit will be rolled back unless it is confirmed",
         "Run `eccfg confirm {REV} --repo {REPO}`, or `eccfg rollout abort {REV} --repo {REPO}`.")
         .sent_after(300);
-    CONFIRMATION_EXPIRED = warn("confirmation-expired", topic::ROLLOUT,
-        "A commit was not confirmed in time, and was reverted",
-        "If the change was right, run `eccfg redo {REV} --repo {REPO}`, commit it, and confirm it. The finding clears when any later commit to {REPO} \
-         has reached all nodes.");
 }

@@ -1,11 +1,10 @@
-//! The records of rollouts, of reverts that the cluster owes, and of commits that wait for their confirmation.
+//! The records of rollouts, reverts and confirmations up to cluster version 6, in which the cluster reverted commits.
 //!
-//! The leader decides and proposes the whole new record ([`super::Op::SetRollout`], [`super::Op::SetReverts`]);
-//! applying only compares its version. Times are those of the cluster clock, so they survive a change of the
-//! leader, and stand still while the cluster does.
+//! They are frozen. Old log entries contain them, old backups are restored with them, and the raise to version 7 converts them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ec_wire::epoch;
 use serde::{Deserialize, Serialize};
 
 use super::model::{Head, TargetRecord};
@@ -62,11 +61,7 @@ pub enum Phase {
 }
 
 impl Phase {
-    /// The reason of a rollout that stops only to begin again with a correction.
-    pub(crate) fn why_joined(repo: &RepoName, revision: u64, correction: u64) -> String {
-        format!("{JOINED}r{revision} of {repo} is corrected by r{correction}")
-    }
-
+    /// Whether the rollout has stopped only to begin again with a correction.
     pub(crate) fn is_joined(&self) -> bool {
         matches!(self, Self::Stopped { why } if why.starts_with(JOINED))
     }
@@ -100,19 +95,6 @@ impl Rollout {
     pub fn ring_of(&self, node: &NodeName) -> usize {
         let named = self.rings.iter().position(|ring| ring.nodes.binary_search(node).is_ok());
         named.unwrap_or(self.rings.len() - 1)
-    }
-
-    /// Whether a node had failed when its ring began.
-    pub(crate) fn was_failing(&self, node: &NodeName) -> bool {
-        self.rings[self.ring_of(node)].failing.binary_search(node).is_ok()
-    }
-
-    pub fn active(&self) -> usize {
-        self.active as usize
-    }
-
-    pub fn is_in_last_ring(&self) -> bool {
-        self.active() == self.rings.len()
     }
 
     /// The revisions of a repository that it brings: after the first up to the second.
@@ -195,12 +177,6 @@ pub struct RevertsRecord {
     pub confirmations: Vec<ConfirmationRecord>,
 }
 
-impl RevertsRecord {
-    pub fn is_empty(&self) -> bool {
-        self.reverts.is_empty() && self.confirmations.is_empty()
-    }
-}
-
 /// Revisions to be reverted. Until then, no rollout with their repositories begins.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RevertRecord {
@@ -208,12 +184,6 @@ pub struct RevertRecord {
     pub ranges: BTreeMap<RepoName, (u64, u64)>,
     pub why: String,
     pub obstacle: Option<Obstacle>,
-}
-
-impl RevertRecord {
-    pub fn includes(&self, repo: &RepoName, revision: u64) -> bool {
-        self.ranges.get(repo).is_some_and(|(after, upto)| *after < revision && revision <= *upto)
-    }
 }
 
 /// Why the revert cannot be committed. An operator has to decide.
@@ -255,36 +225,35 @@ pub struct ConfirmationRecord {
     pub deadline_clock_ms: Option<u64>,
 }
 
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-    use super::*;
+/// The deadline of a confirmation that is paused.
+const NEVER: u64 = u64::MAX;
 
-    #[test]
-    fn last_ring_has_all_other_nodes() {
-        let node = |text: &str| text.parse::<NodeName>().unwrap();
-        let ring = |nodes: &[&str]| RingRecord {
-            name: "r".into(),
-            nodes: nodes.iter().map(|name| node(name)).collect(),
-            hold_ms: 0,
-            timeout_ms: 1,
-            max_failed: 0,
-            absent: Vec::new(),
-            failing: Vec::new(),
-            promoted_by: None,
-        };
-        let head = |revision| [(RepoName::global(), Head { revision, commit: repos::Oid::NULL })].into();
-        let rollout = Rollout {
-            target: TargetRecord { serial: 2, repos: head(5) },
-            from: head(3),
-            rings: vec![ring(&["a", "c"]), ring(&[])],
-            active: 1,
-            phase: Phase::Running,
-            ring_clock_ms: 0,
-            healthy_clock_ms: None,
-        };
-        assert_eq!(["a", "b", "c"].map(|name| rollout.ring_of(&node(name))), [0, 1, 0]);
-        let brings = [3, 4, 5, 6].map(|revision| rollout.brings(&RepoName::global(), revision));
-        assert_eq!(brings, [false, true, true, false]);
+impl RolloutRecord {
+    /// Pauses a running rollout. Its ring begins anew at this time, since its nodes have to return first.
+    pub(crate) fn begin_epoch(&mut self, epoch: u64, clock_ms: u64) {
+        self.version += 1;
+        let Some(rollout) = &mut self.newest else { return };
+        rollout.target.serial = epoch::renewed(rollout.target.serial, epoch);
+        if rollout.is_running() {
+            rollout.phase = Phase::Paused { by: "a restore".into() };
+            rollout.ring_clock_ms = clock_ms;
+            rollout.healthy_clock_ms = None;
+        }
+    }
+}
+
+impl RevertsRecord {
+    pub fn is_empty(&self) -> bool {
+        self.reverts.is_empty() && self.confirmations.is_empty()
+    }
+
+    /// Stops the time of the confirmations, as a new epoch does.
+    pub(crate) fn pause(&mut self) {
+        self.version += 1;
+        for confirmation in &mut self.confirmations {
+            if !confirmation.revisions.is_empty() && confirmation.deadline_clock_ms.is_some() {
+                confirmation.deadline_clock_ms = Some(NEVER);
+            }
+        }
     }
 }

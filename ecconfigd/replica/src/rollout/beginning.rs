@@ -1,0 +1,162 @@
+//! How a rollout begins: which stops it takes along, which commits join the others, and who is in its rings. All of it blocks.
+
+use std::collections::BTreeSet;
+
+use config_documents::schema::rollout_policy::RolloutPolicy;
+use ec_wire::NodeHealth;
+use ec_wire::changes::WORKING_COPY;
+
+use super::changes::take_tied;
+use super::excuses::{self, Outages};
+use super::observation::Observed;
+use super::pinning::hold;
+use super::step::MayKeep;
+use super::subcluster::Subcluster;
+use super::{plan, proof};
+use crate::entry::{Change, NodeName, Rollout, Stop};
+use crate::error::Result;
+use crate::revisions::trees;
+use crate::revisions::undoing::why_undone;
+
+impl Subcluster<'_> {
+    /// Begins the rollout of the newest revisions, in the place of the running one if there is one. Without a subject it ends
+    /// at once.
+    pub(super) fn begin(
+        &mut self,
+        policy: Option<&RolloutPolicy>,
+        observed: &Observed,
+        failed_probes: &Outages,
+        may_keep: MayKeep<'_>,
+    ) -> Result<()> {
+        let replaced = self.record.running.take();
+        for stop in replaced.iter().flat_map(Rollout::taken_stops) {
+            self.record.stops.push(Stop { is_retried: true, ..stop.clone() });
+        }
+        let to = self.heads();
+        let mut rollout = Rollout {
+            changes: self.changes(&self.stable, &to)?,
+            active: 1,
+            is_restart: replaced.is_some(),
+            compared: to.clone(),
+            known: self.known_nodes(),
+            begun_clock_ms: self.clock_ms,
+            ring_clock_ms: self.clock_ms,
+            to,
+            ..Rollout::default()
+        };
+        self.add_members(&mut rollout)?;
+        self.settle_stops(&mut rollout, may_keep)?;
+        for confirmation in &mut self.record.unconfirmed {
+            let fallback = &mut confirmation.fallback;
+            let tied = take_tied(&mut rollout.changes.clone(), &fallback.pins.subjects(), &fallback.revisions);
+            hold(fallback, &tied, &self.stable, &rollout.known);
+        }
+        if rollout.subjects().is_empty() {
+            self.record.running = Some(rollout);
+            return self.finish();
+        }
+
+        excuses::note(&mut rollout, self.view, observed, failed_probes, replaced.as_ref());
+        let mut first = rollout.required.clone();
+        first.extend(replaced.iter().flat_map(|earlier| earlier.rings[0].nodes.iter().cloned()));
+        let traits = trees::traits(self.view, self.name, &self.stable)?;
+        rollout.rings = plan::rings(policy, &traits, &rollout, &first);
+        proof::fill_first_ring(&mut rollout, observed, &self.importance()?);
+        self.record.running = Some(rollout);
+        Ok(())
+    }
+
+    /// Whether the rollout that has just begun has to wait, because the servers do not know yet which of its nodes are there.
+    pub(super) fn is_too_early(&self, observed: &Observed) -> bool {
+        let Some(rollout) = self.record.running.as_ref().filter(|_| observed.is_early) else { return false };
+        let is_unknown =
+            |node: &NodeName| observed.nodes.get(node).is_some_and(|seen| seen.health() == NodeHealth::Unknown);
+        rollout.subjects().nodes().iter().any(is_unknown)
+    }
+
+    /// The members of DuraVIP agree on one document and on who they are, so their working copies are subjects together.
+    fn add_members(&self, rollout: &mut Rollout) -> Result<()> {
+        if rollout.changes.is_empty() {
+            return Ok(());
+        }
+        let members = trees::changed_members(self.view, self.name, &self.stable, &rollout.to)?;
+        let own = self.nodes().into_iter().map(|node| &node.name);
+        rollout.together = own.filter(|name| members.contains(*name)).cloned().collect();
+        let has_member =
+            |change: &Change| rollout.together.iter().any(|node| change.subjects.contains(WORKING_COPY, node));
+        // No plan shows who is a member. That is in `global`.
+        let is_shown = rollout.changes.iter().any(has_member);
+        for change in &mut rollout.changes {
+            let is_cause =
+                if is_shown { has_member(change) } else { change.revisions.iter().any(|(repo, _)| repo.is_global()) };
+            if is_cause {
+                change.subjects.extend(rollout.together.iter().map(|node| (WORKING_COPY, node)));
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes stops into the rollout, and moves the changes that are tied to any other into that stop.
+    fn settle_stops(&mut self, rollout: &mut Rollout, may_keep: MayKeep<'_>) -> Result<()> {
+        let mut kept = Vec::new();
+        let mut taken = Vec::new();
+        for stop in std::mem::take(&mut self.record.stops) {
+            if stop.is_retried || self.is_corrected(&stop, &rollout.changes, may_keep)? {
+                taken.push(stop);
+            } else {
+                kept.push(stop);
+            }
+        }
+        for stop in taken {
+            let subjects = self.held_back(&stop, &rollout.to)?;
+            // Where the newest plan equals the pinned one, nothing changes.
+            let pinned = stop.pins.subjects();
+            for change in &mut rollout.changes {
+                change
+                    .subjects
+                    .retain(|service, node| !pinned.contains(service, node) || subjects.contains(service, node));
+            }
+            if !stop.is_retried {
+                rollout.required.extend(stop.failures.iter().map(|failure| failure.node.clone()));
+            }
+            let revisions = stop.revisions.clone();
+            let stop = Some(Stop { is_retried: false, ..stop });
+            rollout.changes.push(Change { revisions, subjects, stop, ..Change::default() });
+        }
+        for mut stop in kept {
+            let tied = take_tied(&mut rollout.changes, &stop.pins.subjects(), &stop.revisions);
+            stop.suspects.extend(tied.iter().flat_map(|change| &change.stop).flat_map(|other| other.suspects.clone()));
+            hold(&mut stop, &tied, &self.stable, &rollout.known);
+            self.add_stop(stop);
+        }
+        let affected: BTreeSet<NodeName> = rollout.subjects().nodes();
+        rollout.required.retain(|node| affected.contains(node));
+        Ok(())
+    }
+
+    /// Whether a commit changes a subject of a stop, and its author could have made the stop's commits too.
+    fn is_corrected(&self, stop: &Stop, changes: &[Change], may_keep: MayKeep<'_>) -> Result<bool> {
+        let pinned = stop.pins.subjects();
+        let is_newer =
+            |change: &&Change| change.subjects.intersects(&pinned) && change.revisions.is_disjoint(&stop.revisions);
+        let newer: Vec<_> = changes.iter().filter(is_newer).flat_map(|change| &change.revisions).collect();
+        if newer.is_empty() || (stop.cause.needs_decision() && !self.is_reverted(stop)?) {
+            return Ok(false);
+        }
+        for (repo, revision) in newer {
+            if self.state.committer(repo, *revision)?.is_none_or(|committer| may_keep(committer, &stop.revisions)) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    fn is_reverted(&self, stop: &Stop) -> Result<bool> {
+        for (repo, revision) in stop.suspects.iter().filter(|(repo, _)| self.follows(repo)) {
+            if why_undone(self.state, self.view, repo, *revision)?.is_none() {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+}

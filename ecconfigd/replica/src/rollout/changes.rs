@@ -1,0 +1,193 @@
+//! Which subjects the commits of people change. All of it compares plans, and blocks.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use config_documents::{DocumentKind, Files, Overlay, services};
+use ec_wire::changes::WORKING_COPY;
+use repos::Oid;
+
+use super::subcluster::{Subcluster, revision_in};
+use crate::entry::{Change, Head, Heads, NodeRecord, Revisions, Stop, Subjects, oldest};
+use crate::error::{Error, Result};
+use crate::revisions::changes::{Commit, commits};
+use crate::revisions::history::open_changes;
+use crate::revisions::trees::{self, changed_paths};
+use crate::tree_files::in_working_copy;
+
+/// More commits count as one, because each costs a comparison of all plans.
+const COMPARED: usize = 50;
+
+type Paths = BTreeSet<String>;
+
+impl Subcluster<'_> {
+    /// Returns the commits of people after `from` up to `to`, oldest first. Each has only the subjects whose plans differ in the
+    /// end.
+    pub(super) fn changes(&self, from: &Heads, to: &Heads) -> Result<Vec<Change>> {
+        let of_people = self.commits_of_people(from, to)?;
+        if of_people.is_empty() {
+            return Ok(Vec::new());
+        }
+        let nodes = self.nodes();
+        let lasting_paths = changed_paths(self.view, from, to)?;
+        let lasting = self.subjects_between(&nodes, from, to)?;
+        let mut changes = Vec::new();
+        for (revisions, commit) in &of_people {
+            let mut change = Change { revisions: revisions.clone(), ..Change::default() };
+            let is_all = commit.before == *from && commit.after == *to;
+            change.subjects =
+                if is_all { lasting.clone() } else { self.subjects_between(&nodes, &commit.before, &commit.after)? };
+            let paths = changed_paths(self.view, &commit.before, &commit.after)?;
+            if change.subjects.is_empty() {
+                change.subjects = self.readers(&nodes, (from, to), &(&paths & &lasting_paths))?;
+            } else {
+                change.subjects.retain(|service, node| lasting.contains(service, node));
+                if commit.after != *to {
+                    change.hidden = self.hidden(&change.subjects, &commit.before, to, &paths)?;
+                }
+            }
+            changes.push(change);
+        }
+        Ok(changes)
+    }
+
+    fn commits_of_people(&self, from: &Heads, to: &Heads) -> Result<Vec<(Revisions, Commit)>> {
+        let mut all = Revisions::new();
+        let mut start = from.clone();
+        for (repo, head) in to {
+            let records = open_changes(self.state, self.view, repo, (revision_in(from, repo), head.revision))?;
+            all.extend(records.into_iter().map(|record| (record.repo, record.revision)));
+            start.entry(repo.clone()).or_insert(Head { revision: 0, commit: Oid::NULL });
+        }
+        if all.is_empty() {
+            return Ok(Vec::new());
+        }
+        let listed = if all.len() > COMPARED { None } else { commits(self.state, self.view, &start, to)? };
+        let Some(listed) = listed else {
+            return Ok(vec![(all, Commit { parts: Vec::new(), before: from.clone(), after: to.clone() })]);
+        };
+        let mut found = Vec::new();
+        for commit in listed {
+            let revisions: Revisions = commit.revisions().collect();
+            if !revisions.is_disjoint(&all) {
+                found.push((revisions, commit));
+            }
+        }
+        Ok(found)
+    }
+
+    /// Returns the subjects of a commit that are the same at `to` without its files.
+    fn hidden(&self, subjects: &Subjects, before: &Heads, to: &Heads, paths: &Paths) -> Result<Subjects> {
+        let last_tree = trees::files(self.view, self.name, to)?;
+        let earlier_tree = trees::files(self.view, self.name, before)?;
+        let without_commit = Overlay::new(&last_tree, &earlier_tree, paths.iter().map(String::as_str));
+        let affected = subjects.nodes();
+        let mut nodes = self.nodes();
+        nodes.retain(|node| affected.contains(&node.name));
+        let effective = self.compare(&nodes, &without_commit, &last_tree, paths)?;
+
+        // The tree without the commit may have no plans. Then no node is ruled out.
+        let services: BTreeSet<&str> = effective.by_service().map(|(service, _)| service).collect();
+        let mut hidden = subjects.clone();
+        hidden.retain(|service, node| services.contains(service) && !effective.contains(service, node));
+        Ok(hidden)
+    }
+
+    /// Returns the subjects whose pins in a stop make a difference to `to`. That includes those of nodes that have joined since.
+    pub(super) fn held_back(&self, stop: &Stop, to: &Heads) -> Result<Subjects> {
+        let mut by_pin: BTreeMap<Vec<u64>, (Heads, Subjects)> = BTreeMap::new();
+        for node in self.nodes() {
+            for (service, pin) in stop.pins.on(&node.name) {
+                let due = oldest([to, &pin]);
+                let key = due.values().map(|head| head.revision).collect();
+                by_pin.entry(key).or_insert_with(|| (due, Subjects::default())).1.insert(service, &node.name);
+            }
+        }
+        let mut held_back = Subjects::default();
+        let own_paths = self.paths_of(&stop.revisions)?;
+        for (due, pinned) in by_pin.into_values() {
+            let names = pinned.nodes();
+            let mut nodes = self.nodes();
+            nodes.retain(|node| names.contains(&node.name));
+            let mut differing = self.subjects_between(&nodes, &due, to)?;
+            let paths = &changed_paths(self.view, &due, to)? & &own_paths;
+            differing.extend(self.readers(&nodes, (&due, to), &paths)?.iter());
+            held_back.extend(pinned.iter().filter(|(service, node)| differing.contains(service, node)));
+        }
+        Ok(held_back)
+    }
+
+    fn paths_of(&self, revisions: &Revisions) -> Result<Paths> {
+        let mut paths = Paths::new();
+        for (repo, revision) in revisions.iter().filter(|(repo, _)| self.follows(repo)) {
+            let Some(record) = self.state.revision(repo, *revision)? else { continue };
+            paths.extend(
+                trees::paths_of(self.state, self.view, &record)?.iter().map(|path| in_working_copy(repo, path)),
+            );
+        }
+        Ok(paths)
+    }
+
+    pub(super) fn nodes(&self) -> Vec<&NodeRecord> {
+        self.view.nodes.values().filter(|node| node.subcluster == *self.name).map(AsRef::as_ref).collect()
+    }
+
+    /// Returns the subjects of some nodes whose plans differ between two targets.
+    pub(super) fn subjects_between(&self, nodes: &[&NodeRecord], from: &Heads, to: &Heads) -> Result<Subjects> {
+        let paths = changed_paths(self.view, from, to)?;
+        let before = trees::files(self.view, self.name, from)?;
+        let after = trees::files(self.view, self.name, to)?;
+        self.compare(nodes, &before, &after, &paths)
+    }
+
+    fn compare(&self, nodes: &[&NodeRecord], before: &dyn Files, after: &dyn Files, paths: &Paths) -> Result<Subjects> {
+        let mut subjects = Subjects::default();
+        if paths.is_empty() {
+            return Ok(subjects);
+        }
+        // Without a `cluster.toml` that can be read, no node has a plan.
+        let Ok(change) = config_plan::Change::new(before, after, paths) else { return Ok(subjects) };
+        for node in nodes {
+            for service in change.services_and_tree_on(&self.view.spec(node)).map_err(Error::internal)? {
+                subjects.insert(&service, &node.name);
+            }
+        }
+        Ok(subjects)
+    }
+
+    /// Returns the working copies in which a program that no service declares may read one of these paths. A managed node has no
+    /// such program.
+    fn readers(&self, nodes: &[&NodeRecord], (from, to): (&Heads, &Heads), paths: &Paths) -> Result<Subjects> {
+        let mut paths = paths.clone();
+        paths.retain(|path| !path.split_once('/').is_some_and(|(_, name)| is_document(name)));
+        let before = trees::files(self.view, self.name, from)?;
+        let after = trees::files(self.view, self.name, to)?;
+        let mut readers = Subjects::default();
+        let Ok(change) = config_plan::Change::new(&before, &after, &paths) else { return Ok(readers) };
+        for node in nodes {
+            let spec = self.view.spec(node);
+            if spec.declarations.systems.is_none() && change.is_in_layers(&spec) {
+                readers.insert(WORKING_COPY, &node.name);
+            }
+        }
+        Ok(readers)
+    }
+}
+
+fn is_document(name: &str) -> bool {
+    name == services::FILE || DocumentKind::of_file_name(name).is_some()
+}
+
+/// Removes and returns the changes that have one of these subjects or revisions, and all that share a subject with those.
+pub(super) fn take_tied(changes: &mut Vec<Change>, subjects: &Subjects, revisions: &Revisions) -> Vec<Change> {
+    let mut reached = subjects.clone();
+    let mut tied = Vec::new();
+    while let Some(at) = changes
+        .iter()
+        .position(|change| change.subjects.intersects(&reached) || !change.revisions.is_disjoint(revisions))
+    {
+        let change = changes.remove(at);
+        reached.extend(change.subjects.iter());
+        tied.push(change);
+    }
+    tied
+}
