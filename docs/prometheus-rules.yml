@@ -54,17 +54,10 @@ groups:
           description: "`eccfg doctor` has the reason. It is tried again by itself."
       - alert: EcconfigdRolloutStopped
         expr: ecconfigd_rollouts_stopped > 0
-        labels: { severity: warning }
-        annotations:
-          summary: "a rollout has stopped, and its change is reverted"
-          description: "`eccfg rollout` has the reason."
-      - alert: EcconfigdRevertBlocked
-        expr: ecconfigd_reverts_blocked > 0
-        for: 5m
         labels: { severity: critical }
         annotations:
-          summary: "a change cannot be reverted by the cluster"
-          description: "Later changes overlap with it. `eccfg rollout` names them; no further rollout begins until this is decided."
+          summary: "a rollout has stopped, and services are pinned to an earlier revision"
+          description: "`eccfg rollout` has the reason. Commit a fix, revert the commit, or run `eccfg rollout retry`."
       - alert: EcconfigdSlowDisk
         expr: ecconfigd_log_sync_p99_seconds > 0.25
         for: 15m

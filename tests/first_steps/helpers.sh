@@ -83,8 +83,6 @@ shown() {
   if [[ $command =~ ^eccfg\ (node|user) && $output =~ eccluster\ join|eccfg\ connect ]]; then command="on_terminal ${command@Q}"; fi
   # The reader types the revision that the commit before has printed.
   if [[ $command =~ ^(eccfg revert --commit )r[0-9]+(.*) ]]; then command=${BASH_REMATCH[1]}$(revision)${BASH_REMATCH[2]}; fi
-  # That revert is the newest revision.
-  if [[ $command =~ ^eccfg\ redo\ r[0-9]+$ ]]; then command="eccfg redo $(($(revision | tr -d r) - 1))"; fi
   while true; do
     failed=no
     eval "$command" < /dev/null > "$files/out" 2> "$files/err" || failed=yes
