@@ -50,7 +50,7 @@ pub(super) struct EventLoop {
     pub(super) identity: Arc<ReloadingIdentity>,
     pub(super) cluster: Cluster,
     pub(super) rescue: super::rescue::Rescue,
-    /// The earliest time at which the cluster reverts a commit that this node has.
+    /// The earliest time at which the cluster pins a commit that this node has.
     pub(super) deadline: watch::Sender<Option<Instant>>,
     /// The services whose probes failed when the last attempt began.
     pub(super) failing: Vec<String>,

@@ -205,7 +205,7 @@ async fn check_commands(caller: &Caller<'_>) {
 
 const CONFIRM: &str = "/api/v1/repos/default/confirm";
 
-/// The administrator changes a file, and the cluster reverts that unless it is confirmed.
+/// The administrator changes a file, and the cluster pins that unless it is confirmed.
 async fn commit_until_confirmed(server: &TestServer, file: &str, text: &str) {
     let changes = json!([{"path": file, "content": format!("[Unit]\n# {text}\n")}]);
     let body = json!({"base": server.head("default").await, "message": "test", "changes": changes});

@@ -102,13 +102,13 @@ async fn failed_login_names_only_accounts() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn flushes_and_own_reverts_are_recorded() {
+async fn flushes_and_stops_are_recorded() {
     let server = TestServer::start().await;
     assert_eq!(server.request(Method::DELETE, "/api/v1/commands").send().await.unwrap().status(), 204);
     let change = json!({"base": 1, "message": "m", "changes": [{"path": "default/a", "content": "a"}]});
     assert_eq!(server.post("/api/v1/repos/default/commits?confirm=1s", &change).await.status(), 201);
     find(&server, "action=command.flush", &["\"user\":\"admin\""]).await;
-    let revert = find(&server, "action=commit.revert", &["Revert revision 2 of default: "]).await;
-    assert_eq!((&revert["user"], &revert["revisions"]), (&json!("eccluster"), &json!({"default": 3})));
-    assert_eq!(server.json("/api/v1/audit?action=commit.revert").await.as_array().unwrap().len(), 1);
+    let stop = find(&server, "action=rollout.stop", &["r2 of default: it was not confirmed within 1s"]).await;
+    assert_eq!((&stop["user"], &stop["on"]), (&json!("eccluster"), &json!("default")));
+    assert_eq!(server.json("/api/v1/audit?action=rollout.stop").await.as_array().unwrap().len(), 1);
 }

@@ -1,7 +1,6 @@
 //! Permissions by effect: `control` for what nodes get, and reading for what templates read.
 
 mod random;
-mod reverts;
 
 use std::collections::BTreeSet;
 
@@ -182,44 +181,16 @@ async fn paths_of_the_working_copy_count_with_links() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn revert_cannot_activate_an_unused_variable() {
+async fn pin_cannot_activate_an_unused_variable() {
     let site = Site::start(json!({})).await;
-    site.0.commit("default", &[("default/vars.toml", "a = 1\n"), ("default/jobs/job.j2", "{{ vars.a }}")]).await;
+    site.0.commit("global", &[("vars.toml", "a = 1\n")]).await;
+    site.0.commit("default", &[("default/jobs/job.j2", "{{ vars.a }}")]).await;
     site.declare("n1", &[service("jobs", true)]).await;
     let unused = site.send("admin", "default", "commits?confirm=10m", &[put("default/jobs/job.j2", "fixed")]).await;
     assert_eq!(unused.0, 201);
-    site.refuses("default", put("default/vars.toml", "a = 2\n"), &["after a revert of r3"]).await;
-    site.accepts("dev", put("default/notes.txt", "x")).await;
-    assert_eq!(site.0.post("/api/v1/repos/default/confirm", &json!({})).await.status(), 200);
-    site.accepts("dev", put("default/vars.toml", "a = 2\n")).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn further_revisions_hide_no_pair_of_reverts() {
-    let site = Site::start(json!({})).await;
-    let files = [
-        ("default/vars.toml", "a = 1\n"),
-        ("default/jobs/job.j2", "{% include '/parts/outer' %}"),
-        ("default/parts/outer", "{% include '/parts/inner' %}"),
-        ("default/parts/inner", "fixed"),
-    ];
-    site.0.commit("default", &files).await;
-    site.declare("n1", &[service("jobs", true)]).await;
-    // The job uses the variable only if the first change stays, and the next two are reverted.
-    for change in [
-        put("default/parts/inner", "{{ vars.a }}"),
-        put("default/parts/outer", "fixed"),
-        put("default/jobs/job.j2", "fixed"),
-        put("default/one.txt", "x"),
-    ] {
-        assert_eq!(site.send("admin", "default", "commits?confirm=10m", &[change]).await.0, 201);
-    }
-    let words = ["after a revert of r4 of default and r5 of default,"];
-    site.refuses("default", put("default/vars.toml", "a = 2\n"), &words).await;
-    site.accepts("dev", put("default/vars.toml", "a = 1\nb = 2\n")).await;
-
-    assert_eq!(site.send("admin", "default", "commits?confirm=10m", &[put("default/two.txt", "x")]).await.0, 201);
-    site.refuses("default", put("default/vars.toml", "a = 2\n"), &["more than 4 revisions await confirmation"]).await;
+    site.refuses("global", put("vars.toml", "a = 2\n"), &["on nodes that run r2 of default"]).await;
+    let (status, text) = site.send("dev", "global", "commits", &[put("vars.toml", "a = 1\nb = 2\n")]).await;
+    assert_eq!(status, 201, "{text}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

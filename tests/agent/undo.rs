@@ -239,10 +239,10 @@ fn pushes_wait_and_are_taken_back() {
     commit("a.conf", "three\n");
     push("wait");
     commit("a.conf", "unconfirmed\n");
-    let reverted = server.head("default").revision + 2;
-    assert!(push("confirm=1s").contains("the cluster reverts"));
-    service.node.wait_healthy(reverted);
-    assert_eq!(service.read("a.conf"), "three\n");
+    let said = push("confirm=1s");
+    assert!(said.contains("the nodes roll"), "{said}");
+    let stopped = || ok(service.eccfg().arg("rollout")).contains("not confirmed within 1s");
+    eventually("the pin", || (stopped() && service.read("a.conf") == "three\n").then_some(()));
 }
 
 /// Starts the service with the files `a.conf` and `b.conf`.
@@ -296,7 +296,7 @@ fn edit_that_blocks_another_commit_yields_to_reverts() {
 
 #[test]
 #[ignore = "system tier"]
-fn node_goes_back_when_the_cluster_cannot_revert() {
+fn abort_pins_below_a_commit_that_depends_on_it() {
     let service = start_with_two_files(Service::new("0644"));
     service.node.write("default/app/a.conf", "unconfirmed\n");
     service.node.write("default/vars.toml", "port = 25\n");
@@ -305,10 +305,12 @@ fn node_goes_back_when_the_cluster_cannot_revert() {
     service.node.wait_healthy(later);
     let risky = (later - 1).to_string();
     ok(service.eccfg().args(["rollout", "abort", &risky]));
-    eventually("the obstacle", || ok(service.eccfg().arg("rollout")).contains("cannot be reverted").then_some(()));
-    assert!(super::fails(service.eccfg().args(["wait", &risky])).contains("cannot be reverted"));
-    eventually("the former file", || (service.read("a.conf") == "one\n").then_some(()));
-    service.node.wait_recovered(service.commit(&[("default/app/c.conf.j2", "587\n")]) + 1);
+    assert!(super::fails(service.eccfg().args(["wait", &risky])).contains("has stopped: app stays at"));
+    let is_back = || service.read("a.conf") == "one\n" && !service.etc.join("c.conf").exists();
+    eventually("the former files", || is_back().then_some(()));
+
+    service.commit(&[("default/app/c.conf.j2", "587\n")]);
+    service.revert(later - 1);
     assert_eq!((service.read("a.conf"), service.read("c.conf")), ("one\n".into(), "587\n".into()));
 }
 

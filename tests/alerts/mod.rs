@@ -24,8 +24,8 @@ fn play(story: &str) {
 
 #[test]
 #[ignore = "release tier"]
-fn chat_shows_a_reverted_commit_as_text() {
-    play("chat_shows_a_reverted_commit_as_text");
+fn chat_shows_a_stopped_commit_as_text() {
+    play("chat_shows_a_stopped_commit_as_text");
 }
 
 #[test]

@@ -47,7 +47,7 @@ ALERTMANAGER=https://eccluster:hush@$RECEIVER/api/v2/alerts
 # firing [NAME]: Alertmanager's list of the alerts that it has not resolved.
 firing() { curl --silent --fail --cacert ca.pem "$ALERTMANAGER${1:+?filter=alertname=$1}"; }
 
-chat_shows_a_reverted_commit_as_text() {
+chat_shows_a_stopped_commit_as_text() {
   certificate receiver IP:127.0.0.1
   server
   fails eccfg test-alert | has 'the server n1 has no webhook'
@@ -73,9 +73,9 @@ chat_shows_a_reverted_commit_as_text() {
   revision=$(git -C clone rev-list --count HEAD)
   commit="r$revision of default by Ann, pushed by admin: Ask &lt;!channel&gt; @^all [here]^(https^://a^.example)"
   link=https://$LISTEN/configuration/default/commit/$revision
-  eventually "grep -q '^rollout_stopped' chat/steps && grep -q 'Warning: .*(change-reverted)' chat/steps"
+  eventually "grep -q '^rollout_stopped' chat/steps && grep -q 'Error: .*(rollout-stopped)' chat/steps"
   grep '^rollout_stopped' chat/steps | has "$commit | $link"
-  grep '(change-reverted)' chat/steps | has "$commit | $link"
+  grep '(rollout-stopped)' chat/steps | has "$commit | $link"
   curl --silent --fail --cacert "$ECCFG_CA" --user "admin:$(cat n1/data/admin-password)" "$link" | has Ann
   eventually 'eccfg audit list | grep alert.test'
 }

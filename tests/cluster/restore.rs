@@ -241,7 +241,7 @@ fn restore_keeps_settings_and_pauses_confirmations() {
     assert_eq!(watch_exec(&lab, kept.revision), kept.commit, "the files have changed without a commit");
     wait_for_finding(&lab, "n1", "confirmation-paused");
     let target: AgentTarget = lab.with_client(&["n1"], |client| async move {
-        client.get_json("/api/v1/nodes/n1/target?program=agent").await.unwrap()
+        client.get_json("/api/v1/nodes/n1/target?program=agent&pins=true").await.unwrap()
     });
     assert!(matches!(&target.timers.unconfirmed[..], [only] if only.remaining_ms.is_none()), "{target:?}");
     lab.eccfg_ok(&["confirm", "2", "--repo", "default"]);

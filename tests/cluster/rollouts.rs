@@ -2,14 +2,14 @@
 
 use std::time::{Duration, Instant};
 
-use ec_wire::{ChangeRequest, CommitRequest, CommitResponse, LogEntry};
+use ec_wire::{ChangeRequest, CommitRequest, CommitResponse, Stop, StopCause};
 use lab::eventually;
 use lab::servers::Lab;
 
 /// The change may have taken the leader down, and its author cannot reach the cluster any more.
 #[test]
 #[ignore = "system tier"]
-fn next_leader_reverts_what_is_not_confirmed() {
+fn next_leader_pins_what_is_not_confirmed() {
     const WITHIN: Duration = Duration::from_secs(4);
     let mut lab = Lab::cluster(3);
     let leader = lab.leader();
@@ -22,15 +22,13 @@ fn next_leader_reverts_what_is_not_confirmed() {
         client.post_json(&path, &request).await.unwrap()
     });
     lab.kill(&leader);
-    let reverted = eventually("the revert", || {
-        let head = lab.head_at(other, "default").ok()?;
-        (head.revision > committed.revision).then_some(head.revision)
+    let stop = eventually("the stop", || {
+        let stops = lab.with_client(&[other], |client| async move {
+            client.get_json::<Vec<Stop>>("/api/v1/repos/default/stops").await
+        });
+        stops.ok()?.pop()
     });
     assert!(begun.elapsed() >= WITHIN, "{:?}", begun.elapsed());
-    assert_eq!(reverted, committed.revision + 1);
-    let log: Vec<LogEntry> = lab.with_client(&[other], |client| async move {
-        client.get_json("/api/v1/repos/default/log?limit=1").await.unwrap()
-    });
-    let revert = format!("Revert revision {} of default", committed.revision);
-    assert!(log[0].message.starts_with(&revert) && log[0].author.contains("eccluster"), "{log:#?}");
+    assert_eq!((stop.revision, stop.cause), (committed.revision, StopCause::Unconfirmed));
+    assert_eq!(lab.head_at(other, "default").unwrap().revision, committed.revision);
 }

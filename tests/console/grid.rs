@@ -66,7 +66,7 @@ fn services_of(number: usize) -> Value {
 }
 
 async fn report_services(node: String, client: ApiClient, services: Value) {
-    let mut targets = client.events(&format!("/api/v1/nodes/{node}/target?program=agent"), Some("0".into()));
+    let mut targets = client.events(&format!("/api/v1/nodes/{node}/target?program=agent&pins=true"), Some("0".into()));
     while let Ok(event) = targets.next_event().await {
         let Target { serial, repos, .. } = serde_json::from_str(&event.data).unwrap();
         let version = ec_wire::version::of_program();

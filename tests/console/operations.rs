@@ -18,7 +18,7 @@ fn operations_by_keyboard_on_a_cluster() {
         tour.follow_across_restart();
         tour.read_chart();
         tour.read_secret();
-        tour.promote_and_revert();
+        tour.promote_and_abort();
         tour.confirm_and_stop_several();
         assert_eq!(tour.browser.complaints(), [] as [&str; 0]);
         for page in ["nowhere", "logs/nowhere", "addresses/192.0.2.1", "secrets/default/nowhere"] {
@@ -120,14 +120,14 @@ impl Tour {
         self.check();
     }
 
-    fn promote_and_revert(&self) {
+    fn promote_and_abort(&self) {
         self.run("begin_rollout");
         self.open("rollouts", "left of the hold of 1h");
         self.check();
         self.choose("Promote now…", "the ring second gets");
         self.browser.agree();
         self.browser.wait_for("left of the hold of 2h");
-        self.choose("Stop and revert…", "On 2 nodes");
+        self.choose("Stop and roll back…", "On 2 nodes");
         self.browser.agree();
         self.choose("History of default", "Outcome");
         self.browser.wait_for("aborted by admin");
@@ -142,12 +142,12 @@ impl Tour {
         self.browser.wait_for("is not confirmed yet");
         self.open("rollouts", "This rollout brings");
         self.browser.wait_for("unless it is confirmed");
-        self.choose("Stop and revert…", "everything in this rollout");
+        self.choose("Stop and roll back…", "everything in this rollout");
         self.browser.agree();
-        eventually("both commits are reverted", || {
-            self.open("configuration/default/tree/default/web", "site.toml");
-            let files = self.browser.text();
-            (!files.contains("risky") && !files.contains("plain")).then_some(())
-        });
+        self.open("rollouts", "web stays at");
+        self.check();
+        self.choose("Retry…", "aborted by admin");
+        self.browser.agree();
+        self.browser.wait_for("left of the hold of 1h");
     }
 }

@@ -68,11 +68,9 @@ pub const OF_SETTINGS: &[Fault] = &[
 #[rustfmt::skip]
 pub const OF_CHANGES: &[Fault] = &[
     fault("update-failed", |f| { f.commit(CONF, "wrong"); f.commit("default/other", "1") }, NOTHING, "eccfg revert"),
-    fault("confirmation-expired", |f| f.commit_with(CONF, "risky", "--confirm 2s"), |f| f.commit(CONF, "safe"), "commit it"),
+    fault("rollout-stopped", |f| f.commit_with(CONF, "risky", "--confirm 2s"), NOTHING, "eccfg revert"),
     fault("rollout-paused", |f| { hold(f, "paused"); f.sh("eccfg rollout pause"); }, NOTHING, "eccfg rollout resume"),
-    fault("change-reverted", sh!("eccfg rollout abort"), |f| { f.commit(CONF, "better"); f.sh("eccfg rollout promote"); }, "commit it"),
-    fault("revert-blocked", |f| { f.commit_with(CONF, "one", "--wait"); f.commit_with(CONF, "joins", "--wait"); f.commit(CONF, "two"); f.sh("eccfg rollout abort || true"); },
-        |f| f.commit(CONF, "mended"), "eccfg rollout resume"),
+    fault("rollout-stopped", sh!("eccfg rollout abort"), NOTHING, "eccfg rollout retry"),
     fault("maintenance-stopped", |f| leave_maintenance(f, Some("web has stopped")), NOTHING, "eccfg node maintain --abort"),
     fault("maintenance-abandoned", |f| leave_maintenance(f, None), NOTHING, "eccfg node maintain --abort"),
 ];

@@ -2,8 +2,6 @@
 
 use std::process::Command;
 
-use ec_daemon::client::Call;
-use ec_wire::ReportState;
 use lab::agents::Servers;
 use lab::node::{Node, conf_path};
 use lab::{eventually, fails, ok};
@@ -32,6 +30,10 @@ fn wait_for_all_rings(node: &Node) {
     ok(&mut eccfg(node, &["wait", "--all-rings", "--timeout", "2m"]));
 }
 
+fn shows(node: &Node, words: &str) {
+    eventually(words, || ok(&mut eccfg(node, &["rollout"])).contains(words).then_some(()));
+}
+
 #[test]
 fn ring_without_an_affected_node_gets_one() {
     let node = node_with_ring("n11", "1h");
@@ -50,10 +52,8 @@ fn service_that_fails_during_the_hold_stops_the_rollout() {
     node.wait_healthy(revision);
     // What the service's `verify` reads.
     node.write(&conf_path("web"), "bad-verify");
-    node.server.report("n1", revision + 1, &[ReportState::Healthy]);
+    shows(&node, &format!("Revision {revision} of default is stopped: ring canary: n1: verify of web failed"));
     assert_eq!(node.content("web"), "first");
-    let shown = ok(&mut eccfg(&node, &["rollout"]));
-    assert!(shown.contains(&format!("Revision {revision} of default was stopped and reverted")), "{shown}");
 }
 
 #[test]
@@ -63,45 +63,41 @@ fn abort_takes_the_revision_that_it_names() {
     node.wait_healthy(running);
     let waiting = node.server.commit("default", "Waits", &[("default/motd", "one\n")]).unwrap().revision;
     let aborted = ok(&mut eccfg(&node, &["rollout", "abort", &waiting.to_string()]));
-    assert!(aborted.contains(&format!("reverts r{waiting} of default")), "{aborted}");
-    eventually("the revert", || (node.server.head("default").revision > waiting).then_some(()));
+    assert!(aborted.contains(&format!("no node keeps r{waiting} of default")), "{aborted}");
+    assert!(ok(&mut eccfg(&node, &["rollout", &waiting.to_string()])).contains("is stopped: aborted by admin"));
     assert!(ok(&mut eccfg(&node, &["rollout", &running.to_string()])).contains("is running"));
     assert!(fails(&mut eccfg(&node, &["rollout", "abort", "2"])).contains("revert --commit"));
 }
 
 #[test]
-fn rollout_names_the_changes_behind_a_revert() {
+fn rollout_names_the_changes_that_go_on() {
     let node = node_with_ring("n1", "1h");
     let first = node.commit(&[("web", "second")]);
     node.wait_healthy(first);
-    let second = node.server.commit("default", "Waits", &[("default/motd", "one\n")]).unwrap().revision;
-    let shows =
-        |words: String| eventually(&words, || ok(&mut eccfg(&node, &["rollout"])).contains(&words).then_some(()));
-    let third = node.server.commit("default", "Waits", &[("default/third", "one\n")]).unwrap().revision;
-    let fourth = node.server.commit("default", "Waits", &[("default/issue", "one\n")]).unwrap().revision;
+    let commit = |path: &str| node.server.commit("default", "Waits", &[(path, "one\n")]).unwrap().revision;
+    // Only a program that no service declares may read these, so they are tied by the working copies.
+    let [second, third] = ["default/motd", "default/issue"].map(commit);
+    let unused = commit("README");
     ok(&mut eccfg(&node, &["rollout", "promote"]));
-    shows(format!("brings r{second}, r{third}, r{fourth}\n"));
-    ok(&mut eccfg(&node, &["rollout", "abort", &fourth.to_string()]));
-    shows(format!("brings r{second}, r{third}\n"));
-    assert!(fails(&mut eccfg(&node, &["rollout", "abort", &(fourth + 1).to_string()])).contains("without a revision"));
-    ok(&mut eccfg(&node, &["rollout", "abort"]));
-    shows(format!("Revision {third} of default was stopped and reverted"));
-    assert!(!ok(&mut eccfg(&node, &["rollout", &(fourth + 1).to_string()])).contains("is reverted"));
+    shows(&node, &format!("brings r{second}, r{third}, r{unused}\n"));
+    let aborted = ok(&mut eccfg(&node, &["rollout", "abort", &third.to_string()]));
+    assert!(aborted.contains(&format!("no node keeps r{second} of default, r{third} of default")), "{aborted}");
+    shows(&node, &format!("Revision {unused} of default is done"));
 }
 
 #[test]
-fn resume_keeps_no_revision_that_can_be_reverted() {
+fn aborted_commit_waits_for_a_retry() {
     let node = node_with_ring("n1", "1h");
-    let first = node.commit(&[("web", "second")]);
-    node.wait_healthy(first);
-    let second = node.commit(&[("web", "third")]);
-    let said = eccfg(&node, &["rollout", "abort", &first.to_string()]).output().unwrap().stderr;
-    assert!(String::from_utf8_lossy(&said).contains("cannot be reverted"), "{said:?}");
-    ok(&mut eccfg(&node, &["rollout", "abort", &second.to_string()]));
-    fails(&mut eccfg(&node, &["rollout", "resume"]));
-    wait_for_all_rings(&node);
+    node.wait_healthy(node.commit(&[("web", "second")]));
+    ok(&mut eccfg(&node, &["rollout", "abort"]));
+    node.commit(&[("web", "third")]);
+    let said = fails(&mut eccfg(&node, &["wait"]));
+    assert!(said.contains("aborted by admin") && said.contains("`eccfg rollout retry`"), "{said}");
     assert_eq!(node.content("web"), "first");
-    assert!(fails(&mut eccfg(&node, &["rollout", "abort", &first.to_string()])).contains("is reverted already"));
+    assert!(fails(&mut eccfg(&node, &["rollout", "retry", "mail"])).contains("mail is not pinned in default"));
+    ok(&mut eccfg(&node, &["rollout", "retry", "web"]));
+    ok(&mut eccfg(&node, &["wait"]));
+    assert_eq!(node.content("web"), "third");
 }
 
 #[test]
@@ -131,33 +127,9 @@ fn skip_holds_names_what_is_in_the_way() {
     let node = node_with_ring("n1", "1h");
     let running = node.commit(&[("web", "second")]);
     node.wait_healthy(running);
-    let other = node.server.commit("default", "Other", &[("default/other", "one\n")]).unwrap().revision;
     let bad = node.server.commit("default", "Waits", &[("default/motd", "one\n")]).unwrap().revision;
     let revert = ["revert", "--commit", &bad.to_string(), "--skip-holds", "--wait", "--timeout", "1s"];
     let said = fails(&mut eccfg(&node, &revert));
     let expected = format!("the rollout of default {running} comes first; `eccfg rollout promote --repo default`");
     assert!(said.contains(&expected), "{said}");
-
-    // The next rollout brings the revert together with the other commit.
-    ok(&mut eccfg(&node, &["rollout", "promote", "--repo", "default"]));
-    node.wait_healthy(bad + 1);
-    let call = Call::post(&format!("/api/v1/repos/default/rollouts/{}/skip-holds", bad + 1));
-    let Err(refusal) = node.server.runtime.block_on(node.server.client().send(call)) else { panic!("no refusal") };
-    let said = format!("{refusal:?}");
-    assert!(said.contains(&format!("`eccfg rollout abort {other} --repo default`")), "{said}");
-}
-
-#[test]
-fn abort_keeps_a_neighbouring_variable() {
-    let node = node_with_ring("n1", "1h");
-    let running = node.commit(&[("web", "second")]);
-    node.wait_healthy(running);
-    let commit = |text: &str| node.server.commit("default", "Waits", &[("default/vars.yml", text)]).unwrap().revision;
-    commit("pool: 5\ntitle: old\n");
-    let pool = commit("pool: 0\ntitle: old\n");
-    let title = commit("pool: 0\ntitle: new\n");
-    ok(&mut eccfg(&node, &["rollout", "abort", &pool.to_string()]));
-    eventually("the revert", || (node.server.head("default").revision > title).then_some(()));
-    let shown = ok(&mut eccfg(&node, &["show", &(title + 1).to_string()]));
-    assert!(shown.contains("-pool: 0\n+pool: 5\n title: new\n"), "{shown}");
 }

@@ -5,7 +5,7 @@ use std::process::Output;
 use std::sync::{Arc, Mutex};
 
 use ec_daemon::client::ApiClient;
-use ec_wire::{Head, LogEntry, NodeReport, ReportState, Target};
+use ec_wire::{Head, NodeReport, ReportState, Target};
 use lab::agents::{Servers, send_report};
 use lab::{eventually, fails, ok};
 
@@ -16,7 +16,7 @@ type Seen = Arc<Mutex<BTreeSet<u64>>>;
 
 /// Reports every target as healthy.
 async fn follow(node: String, client: ApiClient, seen: Seen) {
-    let mut targets = client.events(&format!("/api/v1/nodes/{node}/target?program=agent"), Some("0".into()));
+    let mut targets = client.events(&format!("/api/v1/nodes/{node}/target?program=agent&pins=true"), Some("0".into()));
     while let Ok(event) = targets.next_event().await {
         let target: Target = serde_json::from_str(&event.data).expect("a target");
         seen.lock().expect("no test thread panics with it").insert(target.repos["default"].revision);
@@ -49,12 +49,6 @@ impl World<'_> {
     fn head(&self) -> u64 {
         let head = self.runtime.block_on(self.server.client().get_json::<Head>("/api/v1/repos/default/head"));
         head.expect("a head").revision
-    }
-
-    fn newest_message(&self) -> String {
-        let path = "/api/v1/repos/default/log?limit=1";
-        let log = self.runtime.block_on(self.server.client().get_json::<Vec<LogEntry>>(path));
-        log.expect("a log")[0].message.clone()
     }
 
     /// Edits files of the working copy and commits them.
@@ -104,26 +98,26 @@ fn bad_nginx_configuration_stops_in_the_first_ring() {
     assert!(first.status.success(), "{}", text(&first));
     let bad = world.commit(&[("default/nginx/nginx.conf", &conf("retrun 200;"))], &["--wait"]);
     assert!(bad.status.code() == Some(1) && text(&bad).contains("n1  failed"), "{}", text(&bad));
-    eventually("the revert", || (world.head() == 4).then_some(()));
-    let message = world.newest_message();
-    assert!(message.starts_with("Revert revision 3 of default\n") && message.contains("canary: n1:"), "{message}");
-    world.eccfg(&["wait", "4"]);
     let shown = world.eccfg(&["rollout", "3"]);
-    assert!(shown.starts_with("Revision 3 of default is reverted"), "{shown}");
+    assert!(shown.starts_with("Revision 3 of default is stopped: ring canary: n1: check of nginx failed"), "{shown}");
     let late = fails(&mut world.session.command(&["wait", "3"]));
-    assert!(late.contains("the rollout has stopped"), "{late}");
+    assert!(late.contains("revision 3 of default has stopped"), "{late}");
+    assert_eq!(world.head(), 3);
+    world.eccfg(&["revert", "--commit", "3", "--repo", "default"]);
+    world.eccfg(&["wait", "4", "--all-rings"]);
 
     let good = world.commit(&[("default/motd", "one\n")], &["--wait"]);
     assert!(good.status.success(), "{}", text(&good));
     assert!(text(&good).contains("still to come in default: others (3 nodes)"), "{}", text(&good));
     let bar = "canary  [####################]  1 of 1 healthy\n  others  [....................]  3 to come\n";
-    let stop = "Revision 3 of default was stopped and reverted: ring canary: n1: check of nginx failed";
     let shown = world.eccfg(&["rollout"]);
-    assert!(shown.starts_with(&format!("Revision 5 of default is running\n  {bar}n1  healthy\n{stop}")), "{shown}");
+    assert!(shown.starts_with(&format!("Revision 5 of default is running\n  {bar}n1  healthy\n")), "{shown}");
     let json: serde_json::Value = serde_json::from_str(&world.eccfg(&["rollout", "--json"])).expect("one document");
     assert_eq!((&json["state"], &json["subcluster"]), (&"running".into(), &"default".into()), "{json:#}");
     assert_eq!((json["rings"].as_array().map(Vec::len), &json["nodes"]["n1"]["state"]), (Some(2), &"healthy".into()));
 
+    // A paused rollout does not begin again for a further commit.
+    world.eccfg(&["rollout", "pause"]);
     let later = world.commit(&[("default/issue", "two\n")], &["--wait", "--timeout", "1s"]);
     assert_eq!(later.status.code(), Some(1), "{}", text(&later));
     // A busy server may need longer for its first answer.
@@ -134,12 +128,13 @@ fn bad_nginx_configuration_stops_in_the_first_ring() {
     assert!(
         world.eccfg(&["rollout"]).contains("Revision 6 of default is waiting: the rollout of default 5 comes first")
     );
+    world.eccfg(&["rollout", "resume"]);
     world.eccfg(&["rollout", "promote"]);
     world.eccfg(&["wait", "5"]);
     eventually("the next rollout", || world.eccfg(&["rollout", "6"]).contains("is running").then_some(()));
     world.eccfg(&["rollout", "abort"]);
-    eventually("its revert", || (world.head() == 7).then_some(()));
-    world.eccfg(&["wait", "7"]);
+    world.eccfg(&["revert", "--commit", "6", "--repo", "default"]);
+    world.eccfg(&["wait", "7", "--all-rings"]);
     fails(&mut world.session.command(&["rollout", "pause"]));
     let seen = seen.lock().expect("no thread panics");
     assert!([4, 5, 7].iter().all(|revision| seen.contains(revision)), "{seen:?}");
@@ -147,22 +142,18 @@ fn bad_nginx_configuration_stops_in_the_first_ring() {
 }
 
 #[test]
-fn unconfirmed_commit_is_reverted() {
+fn unconfirmed_commit_is_pinned() {
     let server = Server::start();
     let session = Session::new(&server);
     session.checkout("a");
     let world = World { server: &server, session, runtime: tokio::runtime::Runtime::new().expect("a runtime") };
     let kept = world.commit(&[("default/motd", "one\n")], &["--confirm", "1h"]);
     assert!(text(&kept).contains("`eccfg confirm` keeps it"), "{}", text(&kept));
-    let other = world.commit(&[("default/motd", "two\n")], &[]);
-    assert!(!other.status.success() && text(&other).contains("revision 2 by"), "{}", text(&other));
     assert!(world.eccfg(&["confirm"]).contains("Confirmed revision 2 of default"));
     fails(&mut world.session.command(&["confirm"]));
     let lost = world.commit(&[("default/motd", "two\n")], &["--confirm", "1s"]);
     assert!(lost.status.success(), "{}", text(&lost));
-    eventually("the revert", || (world.head() == 4).then_some(()));
-    assert!(world.newest_message().contains("It was not confirmed within 1s."));
-    assert_eq!(world.eccfg(&["rollout", "3"]), "Revision 3 of default is reverted: It was not confirmed within 1s.\n");
-    ok(world.session.command(&["pull"]).current_dir(world.session.dir().join("a")));
-    assert_eq!(world.session.read("a/default/motd"), "one\n");
+    let stopped = "Revision 3 of default is stopped: it was not confirmed within 1s";
+    eventually("the stop", || world.eccfg(&["rollout", "3"]).starts_with(stopped).then_some(()));
+    assert_eq!(world.head(), 3);
 }

@@ -24,6 +24,15 @@ canary() {
   put .rollout.toml "[[ring]]\nnodes = ['a']\nhold = '$1'" --wait
 }
 
+# holds PATH TEXT: a rollout of this file in its hold. It has been restarted, so further commits wait for it.
+holds() {
+  put "$1" "not $2" --wait
+  put "$1" "$2" --wait
+}
+
+# pinned TEXT: waits for a stop with these words.
+pinned() { eventually "eccfg rollout | sed -n '/^Pinned in/,\$p' | has '$1'"; }
+
 failed_service_holds_back_only_its_ties() {
   web_and_mail "$(service app a)\nafter = ['web']"
   fails put default/web/conf BAD --wait | has 'verify of web failed'
@@ -163,24 +172,30 @@ killed_agent_finishes_a_partial_update() {
   fails eccfg wait | has 'web would be left without any file'
 }
 
-stopped_rollout_reverts_only_the_failed_service() {
+stopped_rollout_pins_only_the_failed_service() {
   web_and_mail
   canary 1h
-  put default/mail/conf two --wait
+  holds default/mail/conf two
   # These two wait, and form the next rollout.
   put default/web/conf 'BAD and private'
   bad=$(revision)
   put default/mail/more kept
   eccfg rollout promote
-  eventually 'eccfg log --repo default --limit 1 | has Revert'
+  pinned "web stays at r$((${bad#r} - 1)) on all nodes"
   eventually 'has kept < a/mail/more'
-  eccfg bootstrap --clustername default --wc me
-  cat me/default/{mail/more,web/conf} | xargs | has 'kept one'
-  fails eccfg wait "$bad"
-  eccfg rollout | has 'It is a commit of admin'
-  eccfg log --repo default --limit 1 --json > message
-  has 'verify of web failed' < message
-  fails grep private message
+  has one < a/web/conf
+  fails eccfg wait "$bad" | has "commit a fix, or run \`eccfg revert --commit $bad\`"
+  pinned "It holds back $bad of default by admin"
+  eventually 'examine; has rollout-stopped < findings'
+  has 'verify of web failed' < findings
+  fails grep private findings
+
+  eventually "eccfg rollout | has '1 of 1 healthy'"
+  eccfg rollout promote
+  put default/web/conf mended --wait --skip-holds
+  eccfg wait --all-rings
+  cat b/{web/conf,mail/more} | xargs | has 'mended kept'
+  eccfg rollout "$bad" | has 'is replaced'
 }
 
 waiting_correction_gets_its_own_try() {
@@ -193,18 +208,6 @@ waiting_correction_gets_its_own_try() {
   eccfg wait --all-rings
   has mended < b/web/conf
   eccfg log --repo default --limit 1 | has 'Change default/web/conf'
-}
-
-neighbouring_variable_joins_no_rollout() {
-  web_and_mail
-  put default/vars.toml 'x = 1\ny = 1'
-  put default/web/vars.j2 '{{ x }} {{ y }}' --wait
-  canary 10m
-  put default/vars.toml 'x = 2\ny = 1' --wait
-  fails put default/vars.toml 'x = 2\ny = 2' --wait --timeout 3s
-  has '2 1' < a/web/vars
-  put default/vars.toml 'x = 3\ny = 2'
-  eventually "has '3 2' < a/web/vars"
 }
 
 blocked_canary_is_replaced_by_another_node() {
@@ -235,38 +238,36 @@ canary_that_had_failed_proves_nothing() {
   put .rollout.toml "[[ring]]\nnodes = ['a']" --wait
   put default/web/conf three
   eventually 'has three < b/web/conf'
-  eventually "eccfg rollout | has 'change of web, so b joins it'"
-  eccfg log --repo default --limit 1 | has 'Change default/web/conf'
+  eventually "eccfg rollout | has 'is not healthy on 1 of its nodes'"
 }
 
-unproven_service_loses_only_its_commits() {
+service_that_fails_everywhere_tests_its_fix() {
   web_and_mail
   put b/services.toml "$(service web b)\n$(service mail b)"
   node b --managed
   fails put default/web/conf BAD --wait
   put .rollout.toml "[[ring]]\nnodes = ['a']\nhold = '1h'\ntimeout = '10s'" --wait
-  put default/mail/conf two --wait
+  holds default/mail/conf two
   # These two wait, and form the next rollout.
   put default/web/conf 'BAD again'
   put default/mail/more kept
   eccfg rollout promote
-  eventually "eccfg rollout | has 'has accepted the change of web'"
-  eventually 'eccfg log --repo default --limit 1 | has Revert'
-  eccfg bootstrap --clustername default --wc me
-  cat me/default/{web/conf,mail/more} | xargs | has 'BAD kept'
+  pinned 'a: verify of web failed'
+  eventually 'has kept < a/mail/more'
+  fails grep -r again b/log
 }
 
 canary_keeps_its_dependants_healthy() {
   web_and_mail "$(service app a)\nafter = ['web']\nhealth = ['sh', '-c', '! grep -q deadly $D/a/web/conf']\nhealth_interval = '50ms'"
   canary 1h
   eventually "eccfg service list --node a | grep ^app | has healthy"
-  put default/mail/conf two --wait
+  holds default/mail/conf two
   # These two wait, and form the next rollout.
   put default/web/conf deadly
   put default/mail/more kept
   eccfg rollout promote
   eventually "eccfg rollout | has 'health of web failed: app, which comes after it'"
-  eventually 'eccfg log --repo default --limit 1 | has Revert'
+  pinned 'web stays at'
   eventually "cat {a,b}/web/conf a/mail/more | xargs | has 'one one kept'"
 }
 
@@ -351,7 +352,7 @@ canary_has_to_stay_healthy() {
   has one < b/mail/conf
 }
 
-failure_before_an_update_reverts_nothing() {
+failure_before_an_update_pins_nothing() {
   web_and_mail "health = ['test', '!', '-e', '$D/dead']\nhealth_interval = '1h'\nhealth_fall = 1"
   canary 0s
   mail_is a healthy
@@ -363,7 +364,7 @@ failure_before_an_update_reverts_nothing() {
   has two < a/mail/conf
 }
 
-slow_failures_before_an_update_revert_nothing() {
+slow_failures_before_an_update_pin_nothing() {
   web_and_mail "health = ['sh', '-c', 'test ! -e $D/dead || ! sleep 0.4']\nhealth_interval = '1h'\nhealth_fall = 5
 check = ['test', '!', '-e', '$D/dead']"
   canary 0s
@@ -409,27 +410,27 @@ commit_survives() {
   eventually "has two < $1/mail/conf"
 }
 
-canary_that_just_broke_reverts_nothing() {
+canary_that_just_broke_pins_nothing() {
   mail_needs_a_database 1h
   touch a/dead
   commit_survives a b
 }
 
-broken_node_of_the_last_ring_reverts_nothing() {
+broken_node_of_the_last_ring_pins_nothing() {
   mail_needs_a_database 200ms
   touch b/dead
   mail_is b failing
   commit_survives b a
 }
 
-last_node_that_just_broke_reverts_nothing() {
+last_node_that_just_broke_pins_nothing() {
   FALL=5 mail_needs_a_database 1h
   touch b/dead
   commit_survives b a
 }
 
-# hanging_service_reverts_nothing HANGING_NODE OTHER_NODE
-hanging_service_reverts_nothing() {
+# hanging_service_pins_nothing HANGING_NODE OTHER_NODE
+hanging_service_pins_nothing() {
   FALL=3 mail_needs_a_database 1h
   echo 600 > "$1/delay"
   touch "$1/dead"
@@ -437,20 +438,20 @@ hanging_service_reverts_nothing() {
   eventually "eccfg rollout | has 'is not healthy on 1 of its nodes'"
   cat {"$1","$2"}/mail/conf | xargs | has 'one two'
 }
-hanging_canary_reverts_nothing() { hanging_service_reverts_nothing a b; }
-hanging_last_node_reverts_nothing() { hanging_service_reverts_nothing b a; }
+hanging_canary_pins_nothing() { hanging_service_pins_nothing a b; }
+hanging_last_node_pins_nothing() { hanging_service_pins_nothing b a; }
 
 late_answer_excuses_no_bad_commit() {
   mail_needs_a_database 1h
   echo 3 > a/delay
   : > b/steps
   put default/mail/conf deadly
-  eventually 'examine; has change-reverted < findings'
+  eventually 'examine; has rollout-stopped < findings'
   eventually 'has one < a/mail/conf'
   test ! -s b/steps
 }
 
-two_nodes_that_just_broke_revert_nothing() {
+two_nodes_that_just_broke_pin_nothing() {
   FALL=5 mail_needs_a_database 1h 0s c
   touch a/dead b/dead
   # A late answer is no outage, so c can test the commit.
@@ -464,17 +465,17 @@ shared_outage_spreads_no_untested_commit() {
   FALL=5 mail_needs_a_database 1h 1h 'c d'
   touch {a,b,c,d}/dead
   put default/mail/conf two
-  eventually "eccfg rollout | has reverted"
+  pinned 'mail stays at'
   # The ring may borrow b.
   reloaded c mail
   reloaded d mail
 }
 
-canary_that_breaks_a_later_node_is_reverted() {
+canary_that_breaks_a_later_node_is_pinned() {
   mail_needs_a_database 1h
   ln -s "$D/a/mail/new" b/dead
   put default/mail/new file
-  eventually "eccfg rollout | has reverted"
+  pinned 'mail stays at'
   eventually 'test ! -e a/mail/new'
 }
 
@@ -552,21 +553,16 @@ retry_shows_why_a_service_fails_now() {
   eccfg node retry a 2>&1 | has 'a: mail is failing: health failed: new reason'
 }
 
-outage_of_the_later_nodes_pauses_a_rollout() {
+outage_of_the_later_nodes_stops_a_rollout() {
   mail_needs_a_database 200ms 0s c
+  put .rollout.toml "[[ring]]\nnodes = ['a']\nhold = '5s'\ntimeout = '10s'" --wait
   for name in b c; do ln -s "$D/a/mail/new" $name/ill; done
   put default/mail/new file
-  eventually "eccfg rollout | has 'the outage of mail on b, c has paused it'"
-  fails eccfg wait --all-rings --timeout 1s
-  eccfg wait 2>&1 | has 'the rollout in default has not ended: the outage of mail'
-  eccfg rollout resume
-  eccfg wait --all-rings | has '2 degraded'
-  # The outage is older than the next rollout.
-  put default/mail/conf two
-  eccfg wait --all-rings
+  pinned 'no node of the ring others has proven the change of mail'
+  for name in b c; do mail_is $name healthy; done
 }
 
-recovery_of_the_later_nodes_needs_no_resume() {
+recovery_of_the_later_nodes_ends_a_rollout() {
   mail_needs_a_database 200ms 0s c
   for name in b c; do ln -s "$D/a/mail/new" $name/ill; done
   put default/mail/new file
@@ -585,7 +581,7 @@ pending_probe_is_not_called_a_failure() {
   fails eccfg wait | has 'verify of web failed'
 }
 
-repair_during_a_hold_reverts_nothing() {
+repair_during_a_hold_pins_nothing() {
   mail_needs_a_database 1h 1h
   touch a/dead
   put default/mail/conf two
@@ -631,7 +627,7 @@ health = ['test', '!', '-e', '$D/a/dead']" --wait
   eventually 'test -e tried && has one < a/mail/conf'
   eventually "eccfg rollout | has 'verify of mail failed'"
   touch b/ill
-  eventually 'eccfg rollout | has reverted'
+  pinned 'mail stays at'
   reloaded c
 }
 
@@ -764,14 +760,14 @@ broken_canary_excuses_no_bad_commit() {
   mail_is a failing
   put default/mail/conf BAD
   eventually "eccfg rollout | has 'b: ${STEP:-verify} of mail failed'"
-  eventually "eccfg rollout | has reverted"
+  pinned 'mail stays at'
   has one < b/mail/conf
 }
 
-check_of_broken_canary_reverts_nothing() { STEP=check canary_that_just_broke_reverts_nothing; }
-check_of_broken_last_node_reverts_nothing() { STEP=check broken_node_of_the_last_ring_reverts_nothing; }
+check_of_broken_canary_pins_nothing() { STEP=check canary_that_just_broke_pins_nothing; }
+check_of_broken_last_node_pins_nothing() { STEP=check broken_node_of_the_last_ring_pins_nothing; }
 check_of_broken_canary_excuses_no_commit() { STEP=check broken_canary_excuses_no_bad_commit; }
-repair_after_a_failed_check_reverts_nothing() {
+repair_after_a_failed_check_pins_nothing() {
   STEP=check mail_needs_a_database 5s 1h
   touch a/dead
   put default/mail/conf two
@@ -791,7 +787,7 @@ ended_outage_excuses_no_failed_check() {
   eccfg wait --all-rings
   rm a/dead
   put default/mail/conf BAD
-  eventually "eccfg rollout | has reverted"
+  pinned 'mail stays at'
   fails grep 'step="check" ok=false' b/log
 }
 
@@ -839,7 +835,7 @@ borrowed_node_that_fails_is_not_replaced() {
   mail_is a failing
   : > c/steps
   put default/mail/conf deadly
-  eventually "eccfg rollout | has reverted"
+  pinned 'mail stays at'
   eventually 'has one < b/mail/conf'
   reloaded c
 }
@@ -906,10 +902,9 @@ confirm_needs_a_node_that_runs_it() {
   web_and_mail
   fails put default/web/conf BAD --wait
   bad=$(revision)
-  fails put default/web/more risky --confirm 1h --wait
+  fails put default/web/more risky --confirm 1h --wait | has 'has stopped: web stays at'
   risky=$(revision)
-  fails eccfg confirm | has "no node runs $risky of default yet: on a, "
-  eventually "fails eccfg confirm | has 'of web failed with $bad of default'"
+  fails eccfg confirm | has 'no commit waits for a confirmation'
 
   # The failure does not concern the commit of another service.
   put default/mail/conf two --confirm 1h --wait
@@ -922,26 +917,26 @@ confirm_needs_a_node_that_runs_it() {
 wait_lasts_until_the_rollout_ends() {
   web_and_mail
   canary 1h
-  put default/web/conf two --wait
+  holds default/web/conf two
   # These two wait, and form the next rollout.
   put default/mail/conf two
   rotation=$(revision)
   put default/web/more risky --confirm 1h
-  risky=$(revision)
   eccfg rollout promote
-  waits_for() { eventually "fails eccfg wait $rotation --all-rings --timeout 500ms | has '$1'"; }
-  waits_for 'the end of a hold'
+  eventually "fails eccfg wait $rotation --all-rings --timeout 500ms | has 'the end of a hold'"
   eccfg rollout promote
-  eccfg wait "$risky" --all-rings 2>&1 | has 'its rollout can still be reverted'
-  waits_for "the confirmation of $risky"
-  eccfg confirm
+  eccfg wait "$rotation" --all-rings
+
+  # The missed confirmation of another service would leave it alone.
+  eccfg rollout abort
+  eventually 'test ! -e a/web/more && test ! -e b/web/more'
   eccfg wait "$rotation" --all-rings
 }
 
-bare_wait_names_a_reverted_commit() {
+bare_wait_names_a_pinned_commit() {
   web_and_mail
   canary 1h
-  put default/web/conf two --wait
+  holds default/web/conf two
   # These two wait, and form the next rollout.
   put default/mail/conf two
   rotation=$(revision)
@@ -951,20 +946,10 @@ bare_wait_names_a_reverted_commit() {
   job=$!
   eventually "has 'a  healthy' < said"
   eccfg rollout abort "$rotation"
-  eventually "eccfg rollout promote; eccfg rollout | has 'is done'"
+  eventually 'eccfg rollout promote; test -e b/web/more'
   fails wait $job
-  has "$rotation is reverted" < said
-  # It has outlasted the stop.
-  has 'b  healthy' < said
-}
-
-promote_names_the_awaited_confirmation() {
-  web_and_mail
-  canary 0s
-  put default/web/conf two --confirm 1h
-  risky=$(revision)
-  eventually 'has two < a/web/conf'
-  eventually "eccfg rollout promote; fails eccfg rollout promote | has $risky"
+  has "$rotation is stopped" < said
+  has kept < b/web/more
 }
 
 lost_files_return_without_a_server() {
@@ -1049,45 +1034,59 @@ taker_of_a_held_path_waits_too() {
   eccfg wait
 }
 
-# overridden_variable_fails [as_dev]: a rollout of four commits, which stops for the second. The first sets a variable
-# that nothing uses, the second overrides it and breaks web, the third makes app use it, and the fourth changes mail.
-# A revert of the second alone gives app the value of the first. The revisions are in $first, $bad and $last.
-overridden_variable_fails() {
-  web_and_mail "$(service app a)"
+# A pin holds the repository of the subcluster, and follows `global`. So a variable that only the pinned template reads must not
+# change without `control`.
+variable_of_a_pinned_template_needs_control() {
+  web_and_mail
   add_dev
-  put default/vars.toml "word = 'usual'"
-  put default/app/job.j2 idle --wait
+  put global/vars.toml "word = 'usual'"
+  put default/web/job.j2 '{{ vars.word }}' --wait
+  canary 0s
+  fails put default/web/job.j2 BAD --wait
+  pinned 'web stays at'
+  fails as_dev put global/vars.toml "word = 'planted'" | has 'on nodes that run'
+  has usual < a/web/job
+}
+
+# The newest template no longer reads the variable, so only the pinned plan shows what its change does.
+variable_of_a_pinned_template_joins_the_stop() {
+  web_and_mail
+  put global/vars.toml "word = 'usual'"
+  put default/web/job.j2 '{{ vars.word }}' --wait
+  canary 0s
+  fails put default/web/job.j2 BAD --wait
+  fails put global/vars.toml "word = 'untested'" --wait | has 'has stopped: web stays at'
+  cat {a,b}/web/job | xargs | has 'usual usual'
+}
+
+node_that_gains_a_pinned_service_gets_no_aborted_change() {
+  web_and_mail
   canary 1h
-  put default/mail/conf two --wait
+  put default/web/conf harmful --wait
+  eccfg rollout abort
+  node c --managed
+  put c/services.toml "$(service mail c)" --wait --skip-holds
+  eventually 'eccfg service list --node c | has mail'
+  fails put c/services.toml "$(service mail c)\n$(service web c)" --wait | has 'has stopped'
+  test ! -e c/web/conf
+}
 
-  # These four wait, and form the next rollout.
-  "$@" put default/vars.toml "word = 'hidden'"
-  first=$(revision)
+# The account may change the pinned service, but could not have made the whole commit that has failed.
+limited_account_does_not_end_a_stop() {
+  web_and_mail
+  add_dev
+  eccfg user set dev --control --path 'default:default/web/**'
+  canary 0s
   eccfg bootstrap --clustername default --wc me
-  echo "word = 'override'" > me/a/vars.toml
   echo BAD > me/default/web/conf
-  eccfg commit --wc me --add-all -m 'Override the word'
-  bad=$(revision)
-  put default/app/job.j2 '{{ vars.word }}'
-  put default/mail/more three
-  last=$(revision)
-  eccfg rollout promote
-  eventually 'eccfg log --repo default --limit 1 | has Revert'
-  eccfg log --repo default --limit 1 --json | has 'verify of web failed'
-}
-
-partial_revert_activates_a_change_with_control() {
-  overridden_variable_fails
-  eccfg log --repo default --limit 1 | has "Revert revision ${bad#r} of default"
-  eventually "cat a/{web/conf,app/job,mail/more} | xargs | has 'one hidden three'"
-}
-
-change_without_control_makes_the_revert_whole() {
-  overridden_variable_fails as_dev
-  eccfg log --repo default --limit 1 | has "Revert revisions ${first#r} to ${last#r} of default"
-  eccfg wait
-  cat a/{web/conf,app/job,mail/conf} | xargs | has 'one idle two'
-  has usual < a/conf/default/vars.toml
+  echo two > me/default/mail/conf
+  fails eccfg commit --wc me -m 'Change both' --wait
+  fails as_dev put default/web/conf mended --wait | has 'mail, web stay at'
+  fails as_dev eccfg rollout retry | has 'default/mail/conf'
+  has one < a/mail/conf
+  eccfg rollout retry
+  eccfg wait --all-rings
+  cat b/{web,mail}/conf | xargs | has 'mended two'
 }
 
 # certificate NAME DAYS: writes NAME.pem.
@@ -1184,11 +1183,11 @@ unhealthy_canaries_count_against_max_failed() {
   eventually 'has one < a/mail/conf'
   eventually 'eccfg service list --node a | grep ^mail | has healthy'
   has two < b/mail/conf
-  test "$(revision)" = "$change"
+  eccfg rollout "$change" | has 'is running'
 
   touch b/weak
-  eventually 'eccfg log --repo default --limit 1 | has Revert'
-  eccfg log --repo default --limit 1 --json | has 'a: health of mail failed; b: health of mail failed'
+  pinned 'b: health of mail failed'
+  pinned 'a: health of mail failed'
   eventually 'has one < b/mail/conf'
   # The last ring has loaded only its first files.
   reloaded c mail
@@ -1286,7 +1285,7 @@ upgraded_agent_follows_a_confirmation() {
   reloaded a web
 }
 
-# Only a revert brings back the file that the machine had.
+# Only a rollback brings back the file that the machine had.
 upgraded_agent_follows_an_abort() {
   use_previous_release
   web_and_mail
@@ -1328,15 +1327,3 @@ upgraded_agent_takes_an_unconfirmed_commit_back() {
   eventually 'has web < a/steps'
 }
 
-upgraded_repository_keeps_its_services_together() {
-  use_previous_release 3
-  web_and_mail
-  stop a
-  upgrade_server
-  agent a
-  fails put default/web/conf BAD --wait
-  fails put default/mail/conf two --wait | has 'partial = true'
-  has one < a/mail/conf
-  put .rollout.toml 'partial = true'
-  eventually 'has two < a/mail/conf'
-}

@@ -282,14 +282,14 @@ fn proof_fails_only_what_an_update_causes() {
 
 #[test]
 #[ignore = "release tier"]
-fn stopped_unit_reverts_nothing() {
+fn stopped_unit_pins_nothing() {
     let machines = Machines::boot(&["n1", "n2"], PACKAGES);
     let prepare = "printf '[Service]\\nExecStart=sleep infinity\\n' > /etc/systemd/system/shop.service\n\
                    /opt/eccluster install > /dev/null";
     let created = machines.run("n1", &format!("{prepare}; eccluster init"));
     let join = created.lines().find(|line| line.contains("eccluster join ecjoin_")).unwrap();
     machines.run("n2", &format!("{prepare}; {join}"));
-    play_on(&machines, "stopped_unit_reverts_nothing");
+    play_on(&machines, "stopped_unit_pins_nothing");
 }
 
 #[test]

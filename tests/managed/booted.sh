@@ -323,7 +323,7 @@ END
 }
 
 # The machine n2 has joined, and both have the unit shop.
-stopped_unit_reverts_nothing() {
+stopped_unit_pins_nothing() {
   eccfg bootstrap --clustername default --wc ~/conf
   printf '[[ring]]\nnodes = ["n1"]\n' > ~/conf/.rollout.toml
   file shop/conf one

@@ -75,8 +75,6 @@ stories! {
     machine_that_is_off_fails_only_its_own_commits,
     queued_commit_names_what_is_ahead,
     commit_that_no_node_uses_has_no_hold,
-    redo_brings_the_whole_change_back,
-    redo_keeps_a_colleagues_commit,
     revert_of_a_revert_is_checked,
     #[ignore = "release tier"]
     stopped_canary_keeps_its_commit,
@@ -163,15 +161,14 @@ stories! {
     #[cfg(debug_assertions)] // a release has no fault points
     #[ignore = "release tier"]
     killed_agent_finishes_a_partial_update,
-    stopped_rollout_reverts_only_the_failed_service,
+    stopped_rollout_pins_only_the_failed_service,
     waiting_correction_gets_its_own_try,
-    neighbouring_variable_joins_no_rollout,
     #[ignore = "system tier"]
     blocked_canary_is_replaced_by_another_node,
     #[ignore = "release tier"]
     canary_that_had_failed_proves_nothing,
     #[ignore = "release tier"]
-    unproven_service_loses_only_its_commits,
+    service_that_fails_everywhere_tests_its_fix,
     #[ignore = "release tier"]
     canary_keeps_its_dependants_healthy,
     reverted_revision_is_never_healthy,
@@ -181,20 +178,20 @@ stories! {
     canary_has_to_stay_healthy,
     one_failed_probe_excuses_no_update,
     mostly_failing_service_stops_its_ring,
-    failure_before_an_update_reverts_nothing,
+    failure_before_an_update_pins_nothing,
     #[ignore = "release tier"]
-    canary_that_just_broke_reverts_nothing,
-    broken_node_of_the_last_ring_reverts_nothing,
+    canary_that_just_broke_pins_nothing,
+    broken_node_of_the_last_ring_pins_nothing,
     #[ignore = "release tier"]
     broken_canary_excuses_no_bad_commit,
     #[ignore = "release tier"]
-    repair_during_a_hold_reverts_nothing,
+    repair_during_a_hold_pins_nothing,
     #[ignore = "release tier"]
     pending_probe_is_not_called_a_failure,
     #[ignore = "release tier"]
-    outage_of_the_later_nodes_pauses_a_rollout,
+    outage_of_the_later_nodes_stops_a_rollout,
     #[ignore = "release tier"]
-    recovery_of_the_later_nodes_needs_no_resume,
+    recovery_of_the_later_nodes_ends_a_rollout,
     #[ignore = "release tier"]
     shared_outage_spreads_no_untested_commit,
     #[ignore = "release tier"]
@@ -206,11 +203,11 @@ stories! {
     #[ignore = "release tier"]
     retry_shows_why_a_service_fails_now,
     #[ignore = "release tier"]
-    last_node_that_just_broke_reverts_nothing,
+    last_node_that_just_broke_pins_nothing,
     #[ignore = "release tier"]
-    two_nodes_that_just_broke_revert_nothing,
+    two_nodes_that_just_broke_pin_nothing,
     #[ignore = "release tier"]
-    canary_that_breaks_a_later_node_is_reverted,
+    canary_that_breaks_a_later_node_is_pinned,
     #[ignore = "release tier"]
     outage_during_a_rollout_counts,
     #[ignore = "release tier"]
@@ -292,21 +289,21 @@ stories! {
     #[ignore = "release tier"]
     ring_borrows_beside_an_outage_from_its_wait,
     #[ignore = "release tier"]
-    check_of_broken_canary_reverts_nothing,
+    check_of_broken_canary_pins_nothing,
     #[ignore = "release tier"]
-    check_of_broken_last_node_reverts_nothing,
+    check_of_broken_last_node_pins_nothing,
     #[ignore = "release tier"]
     check_of_broken_canary_excuses_no_commit,
     #[ignore = "release tier"]
-    repair_after_a_failed_check_reverts_nothing,
+    repair_after_a_failed_check_pins_nothing,
     #[ignore = "release tier"]
     replacement_without_its_services_is_a_finding,
     #[ignore = "release tier"]
-    slow_failures_before_an_update_revert_nothing,
+    slow_failures_before_an_update_pin_nothing,
     #[ignore = "release tier"]
-    hanging_canary_reverts_nothing,
+    hanging_canary_pins_nothing,
     #[ignore = "release tier"]
-    hanging_last_node_reverts_nothing,
+    hanging_last_node_pins_nothing,
     #[ignore = "release tier"]
     late_answer_excuses_no_bad_commit,
     #[ignore = "release tier"]
@@ -319,12 +316,11 @@ stories! {
     ring_of_broken_nodes_keeps_a_tested_commit,
     #[ignore = "release tier"]
     borrowed_node_that_fails_is_not_replaced,
-    promote_names_the_awaited_confirmation,
     abort_takes_only_its_own_service_back,
     #[ignore = "release tier"]
-    pause_outlasts_its_rollout,
+    pause_holds_back_no_pin,
     #[ignore = "release tier"]
-    commands_name_a_reverted_commit_to_global,
+    commands_name_an_aborted_commit_to_global,
     #[ignore = "release tier"]
     pause_goes_on_watching_and_is_shown,
     #[ignore = "release tier"]
@@ -334,12 +330,6 @@ stories! {
     #[ignore = "release tier"]
     later_override_does_not_test_a_commit,
     #[ignore = "release tier"]
-    bad_override_spares_the_shared_commit,
-    #[ignore = "release tier"]
-    change_undone_by_hand_stays_undone,
-    #[ignore = "release tier"]
-    pinned_node_is_spared_the_shared_change,
-    #[ignore = "release tier"]
     queued_fix_of_the_overridden_file_counts,
     #[ignore = "release tier"]
     queued_fix_may_restore_the_former_lines,
@@ -348,23 +338,23 @@ stories! {
     #[ignore = "release tier"]
     fix_after_the_revert_warns_of_lost_lines,
     #[ignore = "release tier"]
-    queued_change_of_other_lines_is_no_fix,
-    #[ignore = "release tier"]
-    corrected_commit_stops_in_all_subclusters,
+    each_subcluster_judges_global_for_itself,
     #[ignore = "release tier"]
     failed_node_counts_only_in_its_subcluster,
-    #[ignore = "release tier"]
-    doctor_blames_the_bad_override,
     #[ignore = "release tier"]
     copy_of_a_bad_file_shifts_no_blame,
     #[ignore = "release tier"]
     arriving_nodes_are_not_silent,
     #[ignore = "release tier"]
-    failed_first_installation_reverts_nothing,
+    failed_first_installation_pins_nothing,
     console_preview_names_what_a_correction_lets_in,
-    bare_wait_names_a_reverted_commit,
+    bare_wait_names_a_pinned_commit,
     wait_lasts_until_the_rollout_ends,
     confirm_needs_a_node_that_runs_it,
+    variable_of_a_pinned_template_needs_control,
+    variable_of_a_pinned_template_joins_the_stop,
+    node_that_gains_a_pinned_service_gets_no_aborted_change,
+    limited_account_does_not_end_a_stop,
     #[ignore = "release tier"]
     cut_off_node_takes_back_a_removal_too,
     #[ignore = "system tier"]
@@ -405,10 +395,6 @@ stories! {
     version_of_a_running_update_is_in_use,
     #[ignore = "release tier"]
     taker_of_a_held_path_waits_too,
-    #[ignore = "release tier"]
-    partial_revert_activates_a_change_with_control,
-    #[ignore = "release tier"]
-    change_without_control_makes_the_revert_whole,
     #[ignore = "release tier"]
     certificate_expires_until_all_nodes_have_its_successor,
     #[ignore = "release tier"]
@@ -457,12 +443,6 @@ fn upgraded_agent_takes_an_interrupted_commit_back() {
 #[ignore = "release tier"]
 fn upgraded_agent_takes_an_unconfirmed_commit_back() {
     play_upgrade("upgraded_agent_takes_an_unconfirmed_commit_back");
-}
-
-#[test]
-#[ignore = "release tier"]
-fn upgraded_repository_keeps_its_services_together() {
-    play_upgrade("upgraded_repository_keeps_its_services_together");
 }
 
 #[test]

@@ -84,13 +84,13 @@ own_file_in_a_ring_is_discarded_afterwards() {
   declare_in_m web
   by_hand web/site.conf 'by hand'
   in_use old keep; is old healthy
-  put .rollout.toml 'partial = true\n[[ring]]\nname = "first"\nnodes = ["old"]' --wait
+  put .rollout.toml '[[ring]]\nname = "first"\nnodes = ["old"]' --wait
   fails put default/web/site.conf committed --wait 2>&1 | has "own file $D/m/web/site.conf"
   is old 'waits for a decision'
   eccfg node diff old | has 'by hand'
   eccfg node discard old
   eventually 'eccfg wait --all-rings'
-  eccfg log | fails grep Revert
+  eccfg rollout | fails grep Pinned
   has committed < m/web/site.conf
 }
 

@@ -4,7 +4,7 @@
 shared_rollout() {
   web_and_mail
   canary 1h
-  put default/web/first one --wait
+  holds default/web/first one
   # These two wait, and form the next rollout.
   put default/mail/conf rotated
   mail=$(revision)
@@ -30,24 +30,24 @@ abort_takes_only_its_own_service_back() {
   reloaded b mail
 }
 
-pause_outlasts_its_rollout() {
+pause_holds_back_no_pin() {
   shared_rollout
   eccfg rollout pause
   put default/mail/later waits
-  revert "$web"
-  has one < a/web/conf
-  eventually "fails eccfg wait --all-rings --timeout 2s | has 'admin has paused'"
-  eccfg rollout "$mail" | has 'is waiting: admin has paused'
+  eccfg revert --commit "$web" --repo default
+  eventually 'has one < a/web/conf'
+  eccfg rollout "$mail" | has 'is paused: admin has paused'
   is a healthy
-  eccfg service list --node a | grep ^mail | has "default ${web#r},"
   reloaded a web
+  has rotated < a/mail/conf
   test ! -e a/mail/later
 
-  # The pause holds back no revert.
+  # The pause ends with its rollout, and the queued commit joins the stop.
   eccfg rollout abort "$mail"
   eventually 'has one < a/mail/conf'
+  eventually "eccfg rollout | has 'Pinned in default: mail stays at'"
   reloaded b
-  eccfg rollout resume
+  eccfg rollout retry mail
   eventually 'has waits < a/mail/later'
 }
 
@@ -62,24 +62,25 @@ pause_goes_on_watching_and_is_shown() {
   eventually "eccfg rollout | has '1 of 1 healthy'"
   touch dead
   eventually "eccfg rollout | has 'health of web failed: app, which comes after it'"
-  eventually "eccfg rollout | has 'Rollouts are paused'"
   cat {a,b}/web/conf | xargs | has 'one one'
 }
 
-commands_name_a_reverted_commit_to_global() {
+commands_name_an_aborted_commit_to_global() {
   web_and_mail
   canary 1h
   put default/web/conf two --wait
-  put global/motd waits
+  eccfg rollout pause
+  put global/mail/more waits
   number=$(eccfg log --repo global --limit 1 | grep -o -m1 '^r[0-9]*')
   eccfg wait --all-rings > said 2>&1 &
   job=$!
   eventually "has 'a  healthy' < said"
   eccfg rollout abort "$number" --repo global
-  eventually "eccfg rollout | has 'of global was stopped and reverted'"
+  eventually "eccfg rollout | has 'of global has stopped: aborted by admin'"
+  eccfg rollout resume
   eccfg rollout promote
   fails wait $job
-  has 'all commits of global' < said
+  has 'of global' < said
 }
 
 ring_without_a_hold_awaits_health() {
@@ -88,7 +89,7 @@ ring_without_a_hold_awaits_health() {
   eventually "eccfg service list --node a | grep ^mail | has healthy"
   : > b/steps
   put default/mail/conf deadly
-  eventually "eccfg rollout | has 'was stopped and reverted: ring ring1: a: health of mail failed'"
+  eventually "eccfg rollout | has 'is stopped: ring ring1: a: health of mail failed'"
   eventually 'has one < a/mail/conf'
   reloaded b
 }
@@ -98,7 +99,7 @@ later_override_does_not_test_a_commit() {
   put c/services.toml "$(service web c)"
   node c --managed
   canary 1h
-  put default/mail/conf two --wait
+  holds default/mail/conf two
   # These two wait, and form the next rollout.
   put default/web/conf BAD
   bad=$(revision)
@@ -113,43 +114,7 @@ later_override_does_not_test_a_commit() {
 rollout_holds() {
   web_and_mail
   canary 1h
-  put default/mail/conf two --wait
-}
-
-bad_override_spares_the_shared_commit() {
-  rollout_holds
-  put default/web/conf shared
-  put a/web/conf BAD
-  bad=$(revision)
-  eccfg rollout promote
-  eventually 'eccfg log --repo default --limit 1 | has Revert'
-  eccfg log --repo default --limit 1 | has "Revert revision ${bad#r} of default"
-  eventually "eccfg rollout promote; cat {a,b}/web/conf | xargs | has 'shared shared'"
-}
-
-change_undone_by_hand_stays_undone() {
-  rollout_holds
-  put default/web/conf unwanted
-  eccfg bootstrap --clustername default --wc me
-  echo one > me/default/web/conf
-  echo new > me/default/web/more
-  eccfg commit --wc me --add-all -m 'Restore one file and add another'
-  put a/web/conf BAD
-  eccfg rollout promote
-  eventually 'eccfg log --repo default --limit 1 | has Revert'
-  eccfg wait
-  has one < a/web/conf
-}
-
-pinned_node_is_spared_the_shared_change() {
-  rollout_holds
-  put default/web/conf 'not for a'
-  put a/web/conf one
-  put a/web/more BAD
-  eccfg rollout promote
-  eventually 'eccfg log --repo default --limit 1 | has Revert'
-  eccfg wait
-  has one < a/web/conf
+  holds default/mail/conf two
 }
 
 queued_fix_of_the_overridden_file_counts() {
@@ -212,12 +177,6 @@ queued_fix_keeps_the_good_lines() {
   if grep -q ok=false a/log; then fails eccfg wait "$bad"; fi
 }
 
-queued_change_of_other_lines_is_no_fix() {
-  queue_two 'BAD\n#\n#\n#\nold' 'BAD\n#\n#\n#\nnew'
-  eventually "xargs < a/web/conf | has 'one # # # new'"
-  eccfg log --repo default --limit 1 | has "Revert revision ${bad#r} of default"
-}
-
 fix_after_the_revert_warns_of_lost_lines() {
   web_and_mail
   put default/web/conf 'one\n#\n#\n#\nold' --wait
@@ -244,29 +203,23 @@ two_subclusters() {
   is c healthy
 }
 
-corrected_commit_stops_in_all_subclusters() {
+each_subcluster_judges_global_for_itself() {
   two_subclusters
-  printf "[[ring]]\nnodes = ['c']\nhold = '1h'\n" > me/.rollout.toml
+  printf "[[ring]]\nnodes = ['c']\n" > me/.rollout.toml
   eccfg commit --wc me --add-all -m 'Add a ring' --wait
   eccfg bootstrap --clustername default --wc both
   mkdir -p both/global/{web,mail}
   echo first > both/global/web/conf
   echo BAD > both/global/mail/more
-
-  # The canary of default fails only when the fix is queued.
-  stop a
-  eccfg commit --wc both --add-all -m 'Change web and mail'
+  fails eccfg commit --wc both --add-all -m 'Change web and mail' --wait
   bad=$(eccfg log --repo global --limit 1 | grep -o -m1 '^r[0-9]*')
-  eventually 'has first < c/web/conf'
-  # Otherwise the fix would join the rollout there.
-  eccfg rollout pause --repo default
-  echo fixed | tee both/global/web/conf > both/global/mail/more
-  eccfg commit --wc both -m 'Correct both'
-  agent a
-  eventually 'has fixed < c/web/conf'
-  eccfg rollout resume --repo default
-  eventually 'has fixed < b/mail/more'
-  eccfg rollout "$bad" --repo global | has 'in second is replaced'
+  pinned 'mail stays at'
+  eventually "eccfg rollout $bad --repo global | has 'in second is done'"
+  has first < c/web/conf
+  echo fixed > both/global/mail/more
+  eccfg commit --wc both -m 'Correct mail'
+  eventually "eccfg rollout $bad --repo global | has 'in default is replaced'"
+  has fixed < b/mail/more
 }
 
 failed_node_counts_only_in_its_subcluster() {
@@ -278,18 +231,6 @@ failed_node_counts_only_in_its_subcluster() {
   put default/mail/conf two --wait
   eventually "eccfg rollout $bad --repo global | has 'in second is replaced'"
   eventually "eccfg rollout $bad --repo global | has 'in default is done'"
-}
-
-doctor_blames_the_bad_override() {
-  web_and_mail
-  stop a
-  put default/web/conf shared
-  put a/web/conf BAD
-  bad=$(revision)
-  agent a
-  follow_remedy "$bad"
-  eccfg wait
-  has shared < a/web/conf
 }
 
 copy_of_a_bad_file_shifts_no_blame() {
@@ -313,7 +254,6 @@ canary_that_is_off_is_replaced() {
   put default/mail/conf rotated
   change=$(revision)
   eventually 'has rotated < b/mail/conf'
-  eventually "eccfg rollout | has 'so b joins it'"
   eventually 'has rotated < c/mail/conf'
   test "$(revision)" = "$change"
 }
@@ -334,11 +274,11 @@ arriving_nodes_are_not_silent() {
   eccfg wait "$change" --all-rings
 }
 
-failed_first_installation_reverts_nothing() {
+failed_first_installation_pins_nothing() {
   web_and_mail
   put b/services.toml "$(service web b)"
   put b/web/own BAD
-  put .rollout.toml "partial = false\n[[ring]]\nhold = '1h'" --wait
+  put .rollout.toml "[[ring]]\nhold = '1h'" --wait
   put default/web/conf two --wait
   enroll b --managed
   agent b
@@ -349,5 +289,5 @@ failed_first_installation_reverts_nothing() {
   put default/mail/conf two
   eventually 'has two < a/mail/conf'
   has two < a/web/conf
-  eccfg log --repo default | fails grep Revert
+  eccfg rollout | fails grep Pinned
 }

@@ -55,19 +55,20 @@ all_agree() {
   eccfg node discard a
   revert "$bad"
 
-  # A ring reverts what has failed, and keeps what is blocked.
+  # A ring pins what has failed, and keeps what is blocked.
   put .rollout.toml "[[ring]]\nnodes = ['a']\nhold = '1h'" --wait
   spoil "$1" a
   fails put default/web/conf "$text" --wait | has "$4"
   bad=$(revision)
   if [ "$3" = failed ]; then
-    eventually "eccfg rollout | grep 'was stopped and reverted' | has '$4'"
+    pinned "$4"
   else
     eventually "eccfg rollout $bad | has 'is running'"
     eccfg rollout "$bad" --json | outcome "$3"
     eccfg rollout abort
     eccfg node discard a
   fi
+  revert "$bad"
   eventually 'eccfg wait --all-rings'
 
   eccfg user add ci --role admin --password-stdin <<< a-long-password
@@ -160,63 +161,6 @@ commit_that_no_node_uses_has_no_hold() {
   eventually "fails eccfg wait --all-rings --timeout 1s | has 'the end of a hold'"
 }
 
-redo_brings_the_whole_change_back() {
-  web_and_mail
-  put default/web/old one
-  canary 0s
-  eccfg bootstrap --clustername default --wc me
-  commit_all() { eccfg commit --wc me --add-all --delete-all -m Change --wait; }
-  printf 'one\nBAD\n' > me/default/web/conf
-  echo new > me/default/web/added
-  rm me/default/web/old
-  fails commit_all
-  bad=$(eccfg status --wc me --local | grep -oP '^default: revision \K\d+')
-  eventually "eccfg status --wc me 2>&1 | has 'the cluster has reverted your r$bad of default: ring'"
-
-  printf 'one\ngood\n' > me/default/web/conf
-  fails commit_all | has "eccfg redo $bad"
-  fails eccfg pull --wc me | has "the cluster has reverted your r$bad"
-  eccfg redo "$bad" --wc me
-  eccfg status --wc me --local | has_lines 'A  default/web/added
-M  default/web/conf
-D  default/web/old'
-
-  eccfg bootstrap --clustername default --wc partial
-  cp me/default/web/conf partial/default/web/conf
-  eccfg pull --wc partial 2>&1 | has "eccfg redo $bad"
-  eccfg commit --wc partial -m Half 2>&1 | has 'default/web/added, default/web/old stay reverted'
-  eccfg redo "$bad" --wc partial 2>&1 | has 'default/web/conf keeps newer lines'
-  diff -r me/default partial/default
-  echo newer > me/default/web/added
-  eccfg commit --wc me -m Whole
-  eccfg pull --wc me
-  git -C me fsck
-  eccfg wait --all-rings
-  cat b/web/* | xargs | has 'newer one good'
-  test ! -e b/web/old
-}
-
-redo_keeps_a_colleagues_commit() {
-  web_and_mail
-  canary 1h
-  put default/web/conf wrong --wait
-  first=$(revision)
-  put default/web/conf better --wait
-  second=$(revision)
-  for copy in me stale; do eccfg bootstrap --clustername default --wc $copy; done
-  eccfg rollout abort
-  eventually 'eccfg log --limit 1 | has Revert'
-  eccfg pull --wc me
-  fails eccfg redo "$second" --wc me | has 'redo that one first'
-  for redone in "$first" "$second"; do eccfg redo "$redone" --wc me; done
-  has better < me/default/web/conf
-
-  put default/web/conf 'of a colleague'
-  echo mine > stale/default/web/conf
-  fails eccfg redo "$second" --wc stale | has 'your edits overlap with later revisions'
-  has mine < stale/default/web/conf
-}
-
 revert_of_a_revert_is_checked() {
   server
   put default/web/conf one
@@ -224,17 +168,13 @@ revert_of_a_revert_is_checked() {
   node a --managed
   put .rollout.toml "[[ring]]\nnodes = ['a']" --wait
   fails put default/web/conf TYPO --wait
-  eventually "eccfg log --limit 1 | has Revert"
+  revert "$(revision)"
   clone
   git -C clone revert --no-edit HEAD
   git -C clone push -o wait 2>&1 | tee said | has 'check of web failed'
-  range=$(grep -oP 'git cherry-pick -n \K[0-9a-f.]+' said)
+  has 'commit a fix' < said
   curl --silent --fail --cacert "$ECCFG_CA" --user "admin:$(cat n1/data/admin-password)" \
     "https://$LISTEN/api/v1/repos/default/reverts" | fails grep "$(git -C clone rev-parse HEAD)\",\"replaced"
-
-  eventually "eccfg log --limit 1 | has 'Revert revision'"
-  (cd clone; git pull --quiet; git cherry-pick -n "$range")
-  has TYPO < clone/default/web/conf
 }
 
 stopped_canary_keeps_its_commit() {
@@ -247,5 +187,5 @@ stopped_canary_keeps_its_commit() {
   agent a
   eventually "eccfg rollout | has '1 of 1 healthy'"
   stop a
-  eventually "eccfg rollout | has 'reverted: ring ring1: a is silent'"
+  eventually "eccfg rollout | has 'stopped: ring ring1: a: it is silent'"
 }

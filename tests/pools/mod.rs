@@ -47,11 +47,11 @@ stories! {
     #[ignore = "release tier"]
     ring_replaces_a_member_that_has_left,
     #[ignore = "release tier"]
-    ring_borrows_a_member_that_has_arrived,
+    member_that_arrives_gets_the_last_ring,
     #[ignore = "release tier"]
     hold_goes_on_watching_after_an_entry,
     #[ignore = "release tier"]
-    service_that_stays_gets_entries,
+    pinned_service_gets_entries,
     #[ignore = "release tier"]
     failure_of_a_member_stops_a_rollout,
     #[ignore = "system tier"]
@@ -76,14 +76,8 @@ fn outage_of_a_proxy_removes_no_member() {
 
 #[test]
 #[ignore = "release tier"]
-fn outage_of_a_proxy_decides_no_rollout() {
-    play_with_proxy("outage_of_a_proxy_decides_no_rollout");
-}
-
-#[test]
-#[ignore = "release tier"]
-fn new_member_stands_in_for_those_cut_off() {
-    play_with_proxy("new_member_stands_in_for_those_cut_off");
+fn outage_of_a_proxy_pins_until_a_retry() {
+    play_with_proxy("outage_of_a_proxy_pins_until_a_retry");
 }
 
 /// In a network of its own, because a machine behind a local proxy gives the address of another interface, if it has one.

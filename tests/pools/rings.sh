@@ -21,37 +21,29 @@ hold_goes_on_watching_after_an_entry() {
   has one < y/conf/web/app/conf
 }
 
-ring_borrows_a_member_that_has_arrived() {
+member_that_arrives_gets_the_last_ring() {
   held_canary
   on x leave
   arrive y
-  eventually "eccfg rollout | has 'so $(name y) joins it'"
   eventually 'has two < y/conf/web/app/conf'
-  has one < lb/conf/web/app/conf
+  backends y
 }
 
-service_that_stays_gets_entries() {
+pinned_service_gets_entries() {
   balancer
-  put lb/other/conf one
   put lb/services.toml "[service.backends]\n$(keys backends lb backends)
-    verify = ['sh', '-c', '! grep -Ff $D/unwanted $D/lb/backends/list']
-    [service.other]\n$(keys other lb other)"
+    verify = ['sh', '-c', '! grep -Ff $D/unwanted $D/lb/backends/list']"
   touch unwanted
   pool
   arrive x
   backends x
   put .rollout.toml "[[ring]]\nnodes = ['lb']\nhold = '1h'" --wait
-  put lb/other/conf two --wait
-  # These two wait, and form the next rollout.
-  put lb/backends/limit good
-  good=$(revision)
-  put lb/other/more three
-  aborted=$(revision)
+  put lb/backends/limit good --wait
   eccfg rollout promote
-  eccfg wait "$aborted"
-  eccfg rollout pause
-  eccfg rollout abort "$aborted"
-  eventually 'test ! -e lb/other/more'
+  eccfg wait --all-rings
+  put lb/backends/limit harmful --wait
+  eccfg rollout abort
+  eventually 'has good < lb/backends/limit'
 
   arrive y
   backends x y
@@ -69,13 +61,9 @@ service_that_stays_gets_entries() {
   backends x
   is lb healthy
   has good < lb/backends/limit
-
-  eccfg rollout abort "$good"
-  eventually 'test ! -e lb/backends/limit'
-  backends x
 }
 
-outage_of_a_proxy_decides_no_rollout() {
+outage_of_a_proxy_pins_until_a_retry() {
   ip link set lo up
   mkdir proxy
   start_proxy
@@ -89,44 +77,11 @@ outage_of_a_proxy_decides_no_rollout() {
   put web/app/conf two --wait
   good=$(revision)
   stop proxy
-  eventually "eccfg rollout | has 'the silence of web-'"
+  eventually "eccfg rollout | has 'Pinned in default: app'"
   start_proxy
   for machine in x y; do eventually "eccfg node list --pool web | grep '^$(name $machine) ' | has 'agent healthy'"; done
-  eccfg rollout resume
+  eventually 'has one < x/conf/web/app/conf'
+  eccfg rollout retry
   eccfg wait "$good" --all-rings
   has two < y/conf/web/app/conf
-
-  # A bad change waits for a member, also if the ring has another node that answers.
-  put .rollout.toml "[[ring]]\nnodes = ['lb']"
-  eccfg wait --all-rings
-  stop proxy
-  is_silent x
-  is_silent y
-  fails put web/app/conf BAD --wait | has silent
-  eventually "eccfg rollout | has 'the silence of web-'"
-  start_proxy
-  eventually "eccfg rollout | has 'was stopped and reverted'"
-  grep -l 'verify of app failed' x/log y/log | wc -l | has 1
-}
-
-new_member_stands_in_for_those_cut_off() {
-  ip link set lo up
-  mkdir proxy
-  start_proxy
-  balancer
-  pool
-  for machine in x y; do arrive $machine --proxy "$DAEMON"; done
-  backends x y
-  put .rollout.toml "[[ring]]\nnodes = ['lb']"
-  eccfg wait --all-rings
-  stop proxy
-  is_silent x
-  is_silent y
-  put web/app/conf two
-  eventually "eccfg rollout | has 'the silence of web-'"
-
-  arrive z
-  backends x y z
-  eccfg rollout resume
-  eventually "has two < z/conf/web/app/conf"
 }

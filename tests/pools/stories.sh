@@ -247,10 +247,9 @@ entries_pass_a_hold_and_a_pause() {
   backends x y
   has one < y/conf/web/app/conf
 
-  # The revert of the change leaves the entries alone.
+  # The pin of the change leaves the entries alone.
   eccfg rollout abort
   eventually 'has one < x/conf/web/app/conf'
-  eccfg rollout resume
   arrive z
   backends x y z
   on y leave
@@ -266,13 +265,12 @@ entries_wait_behind_a_commit_to_global() {
   arrive x
   eventually "entries | has $(name x)"
   eventually "eccfg node list --pool web --json | has unlisted"
-  test ! -e lb/conf/global/motd
   backends
 
-  # The cluster reverts the user's commit, and keeps the entry.
+  # The pin holds the user's commit back, and not the entry.
   eccfg rollout abort
   backends x
-  test ! -e a/conf/global/motd
+  eventually 'test ! -e a/conf/global/motd'
 }
 
 ring_replaces_a_member_that_has_left() {
@@ -298,7 +296,7 @@ failure_of_a_member_stops_a_rollout() {
   backends x y
   put .rollout.toml "[[ring]]\nnodes = ['$(name x)']" --wait
   fails put web/app/conf BAD --wait | has 'verify of app failed'
-  eventually 'eccfg log --repo default --limit 1 | has Revert'
+  eccfg rollout | has 'Pinned in default: app'
   has one < y/conf/web/app/conf
   backends x y
 }
@@ -365,7 +363,7 @@ silent_canary_stays_as_evidence() {
   put .rollout.toml "[[ring]]\nnodes = ['$(name x)']\nhold = '1h'" --wait
   put web/app/conf two --wait
   stop x
-  eventually 'eccfg log --repo default | has Revert'
+  eventually "eccfg rollout | has 'it is silent'"
   backends y
   has one < y/conf/web/app/conf
 }

@@ -26,7 +26,7 @@ fn permissions_grants_and_approvals_hold() {
 
 #[test]
 #[ignore = "release tier"]
-fn rotation_follows_rings_and_reverts() {
+fn rotation_follows_rings_and_pins() {
     play("rotation");
 }
 

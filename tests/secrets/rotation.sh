@@ -13,13 +13,16 @@ eccfg rollout abort
 eventually has web/app/pw first-Kp83mWz
 eventually nowhere risky-Nv62cYa
 [ "$(eccfg audit list | grep -c "secret.fetch.*$OLD")" = 2 ]
+eccfg revert --commit "r$(revision)" --repo default --wait
 
 # A value that the canary refuses reaches no other node.
 put .rollout.toml $'[[ring]]\nname = "canary"\nnodes = ["canary"]\nhold = "1h"' --wait
-refuses "not healthy" store pw broken-Ue19dFo --wait
-eventually says "$OLD" version pw
-eventually is_healthy canary
+refuses "has stopped: app stays at" store pw broken-Ue19dFo --wait
 eventually nowhere Ue19dFo
+says "does not use" fetch web pw "$(version pw)"
+eccfg revert --commit "r$(revision)" --repo default
+eccfg wait --all-rings
+eventually is_healthy canary
 BEFORE=$(revision)
 
 store pw second-Gt47hBi --wait

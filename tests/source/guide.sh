@@ -118,15 +118,6 @@ nothing_is_hidden() {
   [ ! -e job ] || nodes_run_main || [ "$(cat job)" != 0 ] || eventually differs
 }
 
-# Staging has reverted a commit that main still has. Production has never seen it.
-unrelated_preview_fails() {
-  check_out main preview
-  echo other > site/default/other
-  git add --all
-  git commit --quiet -m Unrelated
-  fails sh preview.sh | has 'unchanged since the cluster reverted'
-}
-
 after_section() {
   case $1 in
     'Set the project up on the host')
@@ -143,10 +134,9 @@ after_section() {
       "${HOST}_comment" 1 checkout/preview.md
       has 'workers 4' < web1/shop/shop.conf
       ;;
-    'When the cluster reverts a change')
-      eventually differs
+    'When a change fails')
+      eccfg rollout --repo staging | has 'shop stays at'
       for name in st1 web1 web2; do has 'workers 8' < $name/shop/shop.conf; done
-      (unrelated_preview_fails)
       cp web2/shop/db.conf former-secret
       ;;
     'Rotate a secret, and add a node')

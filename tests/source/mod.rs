@@ -70,17 +70,13 @@ stories! {
     deployment_names_a_node_that_differs,
     withdrawn_commit_needs_force_to_return,
     commit_reverted_by_hand_is_not_promoted,
-    returning_files_are_named,
     preview_includes_the_change_of_global,
     #[ignore = "release tier"]
-    reverted_deployment_waits_for_its_correction,
+    pinned_deployment_waits_for_its_correction,
     corrected_deployment_is_never_healthy,
     #[ignore = "release tier"]
     deployment_that_breaks_health_is_not_promoted,
-    #[ignore = "release tier"]
-    stopped_rollout_reverts_its_deployments_together,
     deployment_waits_for_its_confirmation,
-    reverts_keep_track_of_direct_commits,
     preview_runs_nothing_and_held_service_fails,
     copy_keeps_secrets_and_lists_removals,
     auditor_reads_the_ids_of_deployments,

@@ -25,7 +25,6 @@ project() {
 write() { mkdir -p "$(dirname "project/$1")"; echo "$2" > "project/$1"; }
 save() { git -C project add --all; git -C project commit --quiet --allow-empty -m "$1"; }
 deploy() { (cd project; eccfg deploy --repo default --timeout 100s "$@"); }
-is_reverted() { shows "the cluster has reverted $(git -C project rev-parse --short=10 HEAD)"; }
 shows() { eventually "eccfg source show default | has '$1'"; }
 differs() { { eccfg doctor --json || :; } | has source-differs; }
 
@@ -269,25 +268,6 @@ commit_reverted_by_hand_is_not_promoted() {
   promote | has Committed
 }
 
-returning_files_are_named() {
-  server
-  put default/a one
-  project
-  deploy
-  write default/a mistake
-  write README.md one
-  save Mistake
-  deploy --confirm 1h
-  eccfg rollout abort "$(revision)" --repo default
-  is_reverted
-  write README.md two
-  save Typo
-  eccfg deploy project --repo default --dry-run --markdown > said
-  has 'default/a: it returns, unchanged since the cluster reverted' < said
-  fails grep 'README.md: it returns' said
-  deploy 2>&1 | has 'default/a: it returns'
-}
-
 preview_includes_the_change_of_global() {
   server
   set_up_git
@@ -331,24 +311,25 @@ preview_includes_the_change_of_global() {
   has 'workers 4 on 80' < a/web/conf
 }
 
-reverted_deployment_waits_for_its_correction() {
+pinned_deployment_waits_for_its_correction() {
   web_and_mail
   canary 0s
   project
   deploy
   write default/web/conf BAD
   save Bad
-  fails deploy
-  shows '(Bad)'
-  shows 'default runs commit'
-  eventually differs
+  fails deploy | has 'web stays at'
 
+  # A pin refuses no deployment, but fails it.
   write default/mail/conf two
   save Unrelated
-  fails deploy | has "unchanged since the cluster reverted $(git -C project rev-parse --short=10 HEAD~1) (Bad)"
-  fails deploy --retry | has Committed
-  shows '(Unrelated)'
-  shows 'default runs commit'
+  fails deploy > said
+  has Committed < said
+  has 'web stays at' < said
+  cat b/{web,mail}/conf | xargs | has 'one two'
+  : > a/steps
+  fails deploy --retry | has 'web stays at'
+  reloaded a web web
   git -C project revert --no-edit HEAD~1
   deploy
   cat b/{web,mail}/conf | xargs | has 'one two'
@@ -396,16 +377,14 @@ corrected_deployment_is_never_healthy() {
   eventually 'has Committed < said'
   bad=$(committed < said)
   eventually "eccfg rollout $bad | has 'is running'"
-  # Otherwise the correction would join that rollout.
+  # Otherwise the correction would restart that rollout.
   eccfg rollout pause
   write default/web/conf mended
   save Correction
   correction=$(fails eccfg deploy project --repo default --timeout 100ms | committed)
   agent a
   fails wait $job
-  eccfg rollout resume
   verdict="revision $bad of default has failed, and the nodes get revision $correction instead"
-  has "$verdict" < said
 
   deploy | has 'default runs commit'
   eccfg wait "$good" | has "Revision $good of default is healthy"
@@ -413,24 +392,6 @@ corrected_deployment_is_never_healthy() {
   server
   fails eccfg wait "$bad" | has "$verdict"
   eccfg rollout "$bad" | has 'is replaced: ring ring1: a: verify of web failed'
-}
-
-stopped_rollout_reverts_its_deployments_together() {
-  web_and_mail
-  canary 1h
-  project
-  # None of these jobs waits for its end. The last two deployments form the second rollout.
-  for change in mail/conf=two web/conf=BAD mail/more=three; do
-    write "default/${change%=*}" "${change#*=}"
-    save "${change#*=}"
-    fails eccfg deploy project --repo default --timeout 100ms | has Committed
-    [ "$change" != mail/conf=two ] || eccfg wait
-  done
-  eccfg rollout promote
-  shows '(BAD)'
-  is_reverted
-  shows '(two) of its source'
-  shows 'in default/mail/more and default/web/conf'
 }
 
 deployment_waits_for_its_confirmation() {
@@ -475,46 +436,9 @@ deployment_waits_for_its_confirmation() {
   deploy --confirm 1h
   risky=$(revision)
   eccfg rollout abort "$risky" --repo default
-  shows '(Two and more) of its source'
-  fails deploy | has 'unchanged since the cluster reverted'
-
-  # The job of the commit before comes late.
-  git -C project checkout --quiet HEAD~1
-  status=0
-  deploy 2> said || status=$?
-  test $status = 3
-  has '(Three); the cluster has reverted that commit' < said
-  has 'hint: correct or revert the newer commit' < said
-}
-
-reverts_keep_track_of_direct_commits() {
-  server
-  put default/a one
-  project
-  deploy
-
-  # The revert restores the direct commit that the deployment has dropped.
-  put default/hot fix
-  write default/a two
-  save Two
-  deploy --force --confirm 1h
-  eccfg rollout abort "$(revision)" --repo default
-  is_reverted
-  write default/a three
-  save Three
-  fails deploy | has 'default/hot: the source lacks the change of the direct commit'
-  deploy --force
-
-  # A deployment that only catches up with a direct commit is reverted with it.
-  put default/a four --confirm 1h
-  write default/a four
-  save Four
-  deploy | has already
-  shows "the direct commit $(revision) awaits its confirmation"
-  deploy --json | has '"unconfirmed": []'
-  eccfg rollout abort "$(revision)" --repo default
-  is_reverted
-  fails deploy | has 'unchanged since the cluster reverted'
+  fails deploy | has 'aborted by admin'
+  fails promote | has 'its rollout has stopped there'
+  deploy --retry 2>&1 | has "eccfg confirm ${risky#r} --repo default"
 }
 
 preview_runs_nothing_and_held_service_fails() {
@@ -543,7 +467,7 @@ preview_runs_nothing_and_held_service_fails() {
   test "$(revision)" = "$before"
   reloaded a
 
-  # Without rings nothing is reverted, and the node holds the service back.
+  # Without rings nothing is pinned, and the node holds the service back.
   git -C project reset --quiet --hard HEAD~1
   fails deploy > said
   has 'verify of web failed' < said

@@ -58,7 +58,7 @@ pub(crate) struct Sides {
     pub(crate) after: NodeRevisions,
 }
 
-/// When the cluster reverts a revision.
+/// When the cluster pins a revision.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Deadline {
     pub(crate) repo: String,
@@ -95,6 +95,12 @@ impl Entry {
     /// Whether a goal has taken a service elsewhere than the update has.
     pub(crate) fn is_pinned_away(&self, service: &str, goal: &Goal) -> bool {
         self.after().due(service) != goal.of(service)
+    }
+
+    /// Returns those of its services that the pins of a goal take back.
+    pub(crate) fn pinned_back(&self, goal: &Goal) -> Vec<String> {
+        let is_back = |name: &&String| goal.pins.contains_key(*name) && self.is_pinned_away(name, goal);
+        self.services.iter().filter(is_back).cloned().collect()
     }
 
     /// Whether the cluster may still take it back.
@@ -171,7 +177,7 @@ fn may_have_journal() -> bool {
     true
 }
 
-/// Whether the cluster has yet to commit the revert of a revision whose time is over.
+/// Whether the cluster has yet to pin a revision whose time is over.
 pub fn is_owed(revision: &Unconfirmed) -> bool {
     revision.remaining_ms == Some(0)
 }

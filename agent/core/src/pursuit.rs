@@ -230,11 +230,13 @@ impl Pursuit {
 
     /// Returns the accepted updates that the target reverts, oldest first.
     fn overtaken<'l>(&self, ledger: &'l Ledger, reverted: &Reverted, timers: &Timers) -> Vec<&'l Entry> {
-        // The target with a revert may arrive while the cluster still lists that revert as owed.
+        // A revert may arrive while the cluster still lists the revision whose time is over.
         let mut timers = timers.clone();
         timers.unconfirmed.retain(|one| !is_owed(one));
         let mut entries: Vec<&Entry> = ledger.way_back.entries().iter().collect();
-        entries.retain(|entry| reverted.entries.contains(&entry.number) && !entry.is_provisional(&self.goal, &timers));
+        let is_over =
+            |entry: &Entry| !entry.is_provisional(&self.goal, &timers) || !entry.pinned_back(&self.goal).is_empty();
+        entries.retain(|entry| reverted.entries.contains(&entry.number) && is_over(entry));
         if !self.goal.pins.is_empty() {
             // A pin leaves most changes of the commits that it passes to their services.
             entries.retain(|entry| reverts_any_of(entry, reverted));

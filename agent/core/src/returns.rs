@@ -1,7 +1,7 @@
 //! Takes an accepted update back without the servers' help: from its kept journal, and from objects that are here.
 //!
-//! There are three causes. After the deadline of an unconfirmed commit, no leader is heard or can revert it. A service
-//! fails during the hold of its ring. Or the target with the cluster's revert is rejected, as for another commit in it.
+//! There are three causes. After the deadline of an unconfirmed commit, no leader is heard. A service
+//! fails during the hold of its ring. Or the target with its pin is rejected, as for another commit in it.
 //!
 //! Only the services that the update has changed go back. The working copy goes back as a whole, if the update is its
 //! newest or has changed what services or daemons read there. After a failure during a hold, only the failed service and its
@@ -147,6 +147,21 @@ impl Return {
     pub(crate) fn is_unrecorded(&self) -> bool {
         self.partial.is_none() && !self.moves_tree
     }
+}
+
+/// Returns what is left of an accepted update without the services that a goal pins. `None` unless those are a part of it.
+pub(crate) fn without_pinned(entry: &Entry, accepted: &NodeRevisions, goal: &Goal) -> Option<Split> {
+    let returning = Entry { services: entry.pinned_back(goal), ..entry.clone() };
+    if returning.services.is_empty() || returning.services.len() == entry.services.len() {
+        return None;
+    }
+    let mut revisions = without_update(accepted, &returning);
+    if entry.needs_tree && goal.pins.contains_key(WORKING_COPY) {
+        let behind = returning.services.first().cloned();
+        let tree = HeldService { runs: entry.before().tree().clone(), behind, ..HeldService::default() };
+        revisions.held.insert(WORKING_COPY.to_owned(), tree);
+    }
+    Some(Split { revisions, has_gain: false, held_commits: Vec::new() })
 }
 
 /// False for a first installation.

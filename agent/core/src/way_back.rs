@@ -12,11 +12,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::entry::{Deadline, Entry, Sides, timer, verified_by};
 use crate::returns::Return;
-use crate::revisions::{revision_in, with_entries_of};
+use crate::revisions::revision_in;
 use crate::ties::Split;
 use crate::{Followed, Goal, Heads, NodeRevisions, Now};
 
-/// How long after the cluster's deadline a node goes back that hears no leader. A cluster that works has sent its revert
+/// How long after the cluster's deadline a node goes back that hears no leader. A cluster that works has sent its pins
 /// by then.
 pub const GRACE: Duration = Duration::from_secs(30);
 
@@ -57,7 +57,7 @@ impl WayBack {
         in_rings.flat_map(|entry| entry.worked.iter().chain(entry.dependants.keys()))
     }
 
-    /// The earliest time at which the cluster reverts something.
+    /// The earliest time at which the cluster pins something.
     pub fn deadline(&self) -> Option<Instant> {
         self.entries.iter().filter_map(Entry::deadline).min()
     }
@@ -120,17 +120,12 @@ impl WayBack {
         })
     }
 
-    /// Returns the services that the ring of this target judges for a change which they have already. The entries of a
-    /// pool have moved the target during the ring.
+    /// Returns the services that the ring of this target judges for a change which they have already. The rollout has begun
+    /// again, or the entries of a pool have moved its target.
     fn judged_already(&self, newest: &Followed) -> Vec<String> {
-        let target = newest.target.unpinned();
-        let mut services = BTreeSet::new();
-        for entry in self.entries.iter().filter(|entry| entry.in_rings && entry.to != *target) {
-            if with_entries_of(&entry.to, target) == *target {
-                services.extend(entry.worked.iter().cloned());
-            }
-        }
-        services.into_iter().collect()
+        let earlier = self.entries.iter().filter(|entry| entry.in_rings && entry.to != *newest.target.unpinned());
+        let worked: BTreeSet<&String> = earlier.flat_map(|entry| &entry.worked).collect();
+        newest.timers.judged.iter().filter(|name| worked.contains(name)).cloned().collect()
     }
 
     pub(crate) fn add(&mut self, entry: Entry) {

@@ -94,12 +94,12 @@ pub(super) fn check_secrets(leader: &Leader, node: &Node) -> Result<(), Violatio
 impl Model {
     /// Checks the reloads of one attempt.
     pub(super) fn check_loads(&mut self, leader: &Leader, node: &Node) -> Result<(), Violation> {
-        let target = at(&node.newest.as_ref().unwrap().target.repos);
+        let due = |service| at(node.newest.as_ref().unwrap().target.due(service));
         for service in SERVICES {
             let key = (node.name.clone(), service);
-            let mut tried = inputs(leader, &node.name, service, target);
+            let mut tried = inputs(leader, &node.name, service, due(service));
             if service == "c" {
-                tried.push_str(&inputs(leader, &node.name, "b", target));
+                tried.push_str(&inputs(leader, &node.name, "b", due("b")));
             }
             // A service that has run another target in between begins anew, and so does one whose edits were dropped.
             let is_edited = self.edits.get(&node.name).is_some_and(|edits| !edits.is_empty());

@@ -203,7 +203,7 @@ fn show_stops(stops: &[Stop], cx: &mut Context<'_>) -> Result<(), CommandError> 
         cx.ui.line(format!("  {}", describe(stop)))?;
         let commits: Vec<String> = stop.commits.iter().map(ToString::to_string).collect();
         cx.ui.line(format!("  It holds back {}", with_commas(&commits)))?;
-        cx.ui.line(format!("  To end it, {}", stop.remedy()))?;
+        cx.ui.line(format!("  To end it, {}", stop.remedy))?;
     }
     Ok(())
 }
@@ -370,7 +370,7 @@ fn show(
         cx.ui.line(format!("  {queue}"))?;
     }
     if let Some(stop) = stage.stop.as_ref().filter(|_| stops.is_empty()) {
-        cx.ui.line(format!("  {}; {}", stop.pinned, stop.remedy()))?;
+        cx.ui.line(format!("  {}; {}", stop.pinned, stop.remedy))?;
     }
     if matches!(stage.state, RolloutStage::Reverted | RolloutStage::Replaced) {
         // Its nodes have other revisions now.

@@ -226,7 +226,7 @@ fn print(args: &Args, report: &Report, cx: &mut Context<'_>) -> Result<(), Comma
     }
     for stop in &report.stops {
         cx.ui.warning(format!("{}; {}", super::rollout::describe(stop), stop.pinned));
-        cx.ui.note(stop.remedy());
+        cx.ui.note(&stop.remedy);
     }
     if let Some(error) = &report.server_error {
         cx.ui.note(format!("only the local state is shown: {error}"));

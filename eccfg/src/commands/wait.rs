@@ -292,11 +292,11 @@ pub(super) fn conclude_for(
             let hint = format!("`eccfg wait {correction} --repo {repo}` shows whether the correction is healthy");
             return Err(CommandError::failed(message).or_hint(&hint));
         }
+        verdict::warnings(rollout).into_iter().for_each(|warning| cx.ui.warning(warning));
         if let Some(stop) = rollout.subclusters.iter().find_map(|stage| stage.stop.as_ref()) {
             return Err(stopped(origin, rollout, stop));
         }
         let tally = if origin == Origin::Source { Tally::of_deployment(rollout) } else { Tally::of(rollout) };
-        verdict::warnings(rollout).into_iter().for_each(|warning| cx.ui.warning(warning));
         tally.note().into_iter().for_each(|note| cx.ui.note(note));
         let count = tally.count();
         let by_hand = tally.by_hand.len();
@@ -348,7 +348,7 @@ fn stopped(origin: Origin, rollout: &Rollout, stop: &Stop) -> CommandError {
         nodes.push(super::rollout::describe(stop));
     }
     let hint = match origin {
-        Origin::Cluster => stop.remedy(),
+        Origin::Cluster => stop.remedy.clone(),
         Origin::Source => "correct or revert it in the source, or deploy it again with --retry".to_owned(),
     };
     let message = format!("revision {} of {} has stopped: {}", rollout.revision, rollout.repo, stop.pinned);

@@ -239,7 +239,7 @@ impl Progress {
                 "Subcluster " b { (subcluster.subcluster) } " " (stage_badge(subcluster))
                 @if let Some(reason) = &subcluster.reason { " " (with_code(reason)) }
             }
-            @if let Some(stop) = &subcluster.stop { p.note { (stop.pinned) ". To end that, " (with_code(&stop.remedy())) "." } }
+            @if let Some(stop) = &subcluster.stop { p.note { (stop.pinned) ". To end that, " (with_code(&stop.remedy)) "." } }
             @if let Some(queue) = ec_wire::verdict::queue(subcluster) { p { "Note: " (queue) "." } }
             @if subcluster.changes.iter().any(|change| *change != self.rollout.revision) {
                 p {

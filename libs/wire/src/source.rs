@@ -121,7 +121,7 @@ pub struct SourceStatus {
     /// A line for each changed service that the other nodes cannot prove without the absent ones.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unproven: Vec<String>,
-    /// The revisions with files of the source that the cluster reverts unless they are confirmed. Oldest first.
+    /// The revisions with files of the source that the nodes roll back unless they are confirmed. Oldest first.
     #[serde(default)]
     pub unconfirmed: Vec<UnconfirmedRevision>,
 }
@@ -171,7 +171,7 @@ impl UnconfirmedRevision {
         let kind = if self.direct { "direct commit" } else { "deployment" };
         let within = self.within.map(|left| format!(" in {left}")).unwrap_or_default();
         format!(
-            "the {kind} r{revision} awaits its confirmation: the cluster reverts it{within} unless \
+            "the {kind} r{revision} awaits its confirmation: the nodes roll it back{within} unless \
              `eccfg confirm {revision} --repo {repo}` keeps it"
         )
     }

@@ -90,7 +90,7 @@ pub fn lines(rollout: &Rollout) -> Vec<String> {
     for stage in &rollout.subclusters {
         let SubclusterRollout { subcluster, state, .. } = stage;
         lines.extend(stage.reason.as_ref().map(|reason| format!("in {subcluster} it is {state}: {reason}")));
-        lines.extend(stage.stop.as_ref().map(|stop| format!("{}; {}", stop.pinned, stop.remedy())));
+        lines.extend(stage.stop.as_ref().map(|stop| format!("{}; {}", stop.pinned, stop.remedy)));
         lines.extend(to_come(stage).filter(|_| tally.unhealthy.is_empty()));
     }
     lines.extend(queue_notes(repo, *revision, &rollout.subclusters));
@@ -193,7 +193,11 @@ pub fn needs_decision(state: NodeHealth, failure: Option<&NodeFailure>) -> bool 
 
 /// Returns each warning once, after the nodes that have it.
 pub fn warnings(rollout: &Rollout) -> Vec<String> {
-    warnings_of(&Vec::from_iter(&rollout.nodes))
+    let mut warnings = warnings_of(&Vec::from_iter(&rollout.nodes));
+    if let Some(base) = rollout.subclusters.iter().find_map(|stage| stage.unconfirmed_base.as_ref()) {
+        warnings.push(format!("{base} is not confirmed yet; if it is rolled back, so is r{}", rollout.revision));
+    }
+    warnings
 }
 
 /// The same for some of the nodes.

@@ -189,7 +189,7 @@ impl Agents {
 
 /// Reports every target as checked and healthy.
 pub async fn follow(node: String, client: ApiClient, last_report: Arc<Mutex<Instant>>) {
-    let mut targets = client.events(&format!("/api/v1/nodes/{node}/target?program=agent"), Some("0".into()));
+    let mut targets = client.events(&format!("/api/v1/nodes/{node}/target?program=agent&pins=true"), Some("0".into()));
     loop {
         let target: Target = serde_json::from_str(&targets.next_event().await.unwrap().data).unwrap();
         for state in [ReportState::Checked, ReportState::Healthy] {
@@ -227,7 +227,7 @@ pub async fn send_report(node: &str, client: &ApiClient, report: &NodeReport) {
 pub fn execute_commands(node: &str, client: &ApiClient, router: Router) -> JoinHandle<()> {
     let uplink = ApiUplink::new(client.clone(), node);
     let delegate = Delegate::new("agent", router, uplink, CancellationToken::new());
-    let mut events = client.events(&format!("/api/v1/nodes/{node}/target?program=agent"), Some("0".into()));
+    let mut events = client.events(&format!("/api/v1/nodes/{node}/target?program=agent&pins=true"), Some("0".into()));
     tokio::spawn(async move {
         loop {
             if let Ok(event) = events.next_event().await

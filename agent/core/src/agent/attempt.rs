@@ -22,7 +22,7 @@ use crate::halt::unless_halted;
 use crate::machine::Context;
 use crate::pursuit::{Next, Pursuit};
 use crate::refusal::{blame, failed_step};
-use crate::returns::Return;
+use crate::returns::{Return, without_pinned};
 use crate::ties::Split;
 use crate::{Entry, Failure, Followed, Goal, Halt, Pins, Refusal, Reverted, Setback, Situation, steps};
 
@@ -319,7 +319,10 @@ impl<'a> Attempt<'a> {
                 self.settle(Settled::Rejected).await?;
             }
             Next::GoBack(entry, failure) => {
-                self.begin_return(*entry, failure, Some(goal));
+                match without_pinned(&entry, &self.cx.ledger.accepted(), &goal) {
+                    Some(rest) => self.begin_partial_return(*entry, &rest, failure, goal),
+                    None => self.begin_return(*entry, failure, Some(goal)),
+                }
                 self.pursuit().note_return();
             }
             Next::Reject(refusal) => {

@@ -95,6 +95,7 @@ impl World {
                     self.feign_fetch(2);
                 }
                 self.switch(2);
+                self.deliver(1)?;
             }
             Promise::Spared => {
                 self.share_the_canary()?;

@@ -64,6 +64,7 @@ pub use rollouts::{Announcement, Change, Confirmation, Deadline, Lead, Replaceme
 pub use secrets::{SecretChange, SecretId, SecretRecord};
 pub use snapshot::SnapshotFile;
 pub use source::{DeploymentDetails, DeploymentRecord, SourceChange, SourceRecord};
+pub(crate) use stops::names_of;
 pub use stops::{Cause, FailedNode, Pins, Returning, Revisions, Stop};
 pub(crate) use stops::{oldest, pins_on};
 pub use subjects::Subjects;

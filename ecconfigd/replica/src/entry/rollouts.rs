@@ -34,8 +34,8 @@ pub struct RolloutsRecord {
 impl RolloutsRecord {
     /// Returns the stops whose pins a node has. The running rollout lifts those that it has taken along, ring by ring.
     pub fn stops_in_force(&self, is_reached: bool) -> impl Iterator<Item = &Stop> {
-        let taken = self.running.iter().filter(move |_| !is_reached).flat_map(Rollout::taken_stops);
-        self.stops.iter().chain(taken)
+        let ahead = if is_reached { None } else { self.running.as_ref() };
+        self.stops.iter().chain(ahead.into_iter().flat_map(Rollout::taken_stops))
     }
 
     /// Returns the revisions of a node's pinned services, while the others get `rest`.
@@ -53,7 +53,7 @@ impl RolloutsRecord {
 
     /// Whether a stop keeps one of these revisions from all nodes.
     pub fn withholds(&self, revisions: &Revisions) -> bool {
-        self.stops.iter().any(|stop| !stop.is_local && !stop.revisions.is_disjoint(revisions))
+        self.stops.iter().any(|stop| stop.withholds(revisions))
     }
 
     /// Returns the commits that wait for their confirmation. Those that a stop withholds do not, until they are retried.

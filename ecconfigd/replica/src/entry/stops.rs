@@ -14,6 +14,11 @@ use super::subjects::Subjects;
 /// Revisions that people have committed.
 pub type Revisions = BTreeSet<(RepoName, u64)>;
 
+/// `r4 of default, r2 of global`.
+pub(crate) fn names_of<'a>(revisions: impl IntoIterator<Item = (&'a RepoName, &'a u64)>) -> String {
+    revisions.into_iter().map(|(repo, revision)| format!("r{revision} of {repo}")).collect::<Vec<_>>().join(", ")
+}
+
 /// Subjects that are pinned together, and go on together.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stop {
@@ -26,8 +31,8 @@ pub struct Stop {
     pub cause: Cause,
     /// The first of the nodes that have failed.
     pub failures: Vec<FailedNode>,
-    /// Other nodes than the pinned ones run its revisions.
-    pub is_local: bool,
+    /// Those of them that some nodes run nevertheless.
+    pub spread: Revisions,
     /// The next rollout takes it along.
     pub is_retried: bool,
     /// Present until the nodes that had its revisions have rolled back.
@@ -43,7 +48,7 @@ impl Stop {
             suspects,
             cause,
             failures: Vec::new(),
-            is_local: false,
+            spread: Revisions::new(),
             is_retried: false,
             returning: None,
         }
@@ -51,6 +56,16 @@ impl Stop {
 
     pub fn holds(&self, repo: &RepoName, revision: u64) -> bool {
         self.revisions.contains(&(repo.clone(), revision))
+    }
+
+    /// Whether it keeps one of these revisions from all nodes.
+    pub fn withholds(&self, revisions: &Revisions) -> bool {
+        self.revisions.intersection(revisions).any(|held| !self.spread.contains(held))
+    }
+
+    /// Whether the nodes without a pin run all of its revisions.
+    pub fn is_local(&self) -> bool {
+        self.spread == self.revisions
     }
 
     /// Says why the subjects are pinned, and quotes no output of a node.
@@ -201,6 +216,11 @@ impl Pins {
             };
             Some((service.as_str(), pin))
         })
+    }
+
+    /// Returns the oldest pin of a service.
+    pub fn oldest_of(&self, service: &str) -> Option<Heads> {
+        self.held.get(service).map(|nodes| oldest(nodes.values()))
     }
 
     /// Returns the revisions of a repository at which something is pinned.

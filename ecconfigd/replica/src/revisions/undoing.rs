@@ -13,7 +13,7 @@ use repos::{Change, Draft, MergeMode, Oid, Reader, RepoPath};
 
 use super::history::{is_by_cluster, reverted_after, reverted_by};
 use crate::cluster_toml::{self, EntriesChange};
-use crate::entry::{Head, RepoName, RevisionRecord};
+use crate::entry::{Head, RepoName, RevisionRecord, Revisions};
 use crate::error::{Error, Result};
 use crate::merge::{Sides, resolve_variables};
 use crate::state::{State, View};
@@ -100,6 +100,17 @@ pub(crate) fn undone_later(
         found.extend(undone.into_iter().map(|revision| (revision, describe(record, revision))));
     }
     Ok(found)
+}
+
+/// Returns those of some revisions that no person has undone. Blocks.
+pub(crate) fn not_undone(state: &State, view: &View, revisions: &Revisions) -> Result<Revisions> {
+    let mut standing = Revisions::new();
+    for (repo, revision) in revisions {
+        if why_undone(state, view, repo, *revision)?.is_none() {
+            standing.insert((repo.clone(), *revision));
+        }
+    }
+    Ok(standing)
 }
 
 /// Names the user's revert that has undone all of a revision, unless that revert was undone in turn. Blocks.

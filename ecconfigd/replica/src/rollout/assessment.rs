@@ -1,9 +1,12 @@
 //! Whether a rollout goes on, waits, or pins some of its subjects. This counts the standings of its nodes.
 
+use std::collections::BTreeSet;
+
 use ec_wire::changes::WORKING_COPY;
 use ec_wire::units::HumanDuration;
 
 use super::observation::{Observation, Observations, Observed, Standing};
+use super::pinning::Extent;
 use super::proof::duties;
 use crate::entry::{Cause, FailedNode, NodeName, Revisions, Rollout, Stop, Subjects};
 use crate::verdict::Failure;
@@ -21,12 +24,12 @@ pub(super) enum Assessment {
     /// The newest ring has passed.
     Pass,
     /// These subjects have failed.
-    Pin(Box<Stop>, Subjects),
+    Pin(Box<Stop>, Subjects, Extent),
 }
 
 impl Assessment {
     fn pin(cause: Cause, failed: Subjects) -> Self {
-        Self::Pin(Box::new(Stop::new(cause, Revisions::new())), failed)
+        Self::Pin(Box::new(Stop::new(cause, Revisions::new())), failed, Extent::AllNodes)
     }
 }
 
@@ -55,7 +58,8 @@ impl Assessor<'_> {
         if self.rollout.paused_by.is_some() || self.awaits_nodes() {
             return Assessment::Wait;
         }
-        self.lack_of_proof().unwrap_or_else(|| self.hold())
+        let lack = if self.rollout.newest() == 0 { self.lack_of_proof() } else { self.outage() };
+        lack.unwrap_or_else(|| self.hold())
     }
 
     fn in_ring(&self, at: usize) -> impl Iterator<Item = (&NodeName, &Observation)> {
@@ -96,7 +100,8 @@ impl Assessor<'_> {
         }
         failed.truncate(NAMED);
         let stop = Stop::new(Cause::Failed { ring: ring.name.clone() }, Revisions::new());
-        Some(Assessment::Pin(Box::new(Stop { failures: failed, is_local, ..stop }), subjects))
+        let extent = if is_local { Extent::FailedNodes } else { Extent::AllNodes };
+        Some(Assessment::Pin(Box::new(Stop { failures: failed, ..stop }), subjects, extent))
     }
 
     /// Returns the services of a node that have failed, or are late.
@@ -151,9 +156,6 @@ impl Assessor<'_> {
 
     /// The first ring waits for the proof of each duty until its time is over, or until all that could give it have failed.
     fn lack_of_proof(&self) -> Option<Assessment> {
-        if self.rollout.newest() > 0 {
-            return None;
-        }
         let mut lack = None;
         for duty in duties(self.rollout, self.observed) {
             let observations = duty.in_first_ring(self.rollout).filter_map(|node| self.nodes.get(node));
@@ -169,6 +171,26 @@ impl Assessor<'_> {
             lack = Some(Assessment::Wait);
         }
         lack
+    }
+
+    /// A later ring waits while a service is down on all of its nodes. That may be the work of the change on earlier nodes.
+    fn outage(&self) -> Option<Assessment> {
+        let newest = self.rollout.newest();
+        let mut down = Subjects::default();
+        let mut proven = BTreeSet::new();
+        for (node, seen) in self.in_ring(newest) {
+            for (service, standing) in &seen.standings {
+                match standing {
+                    Standing::Down => down.insert(service, node),
+                    Standing::Proven => proven.extend([service.as_str()]),
+                    _ => {}
+                }
+            }
+        }
+        down.retain(|service, _| !proven.contains(service));
+        let service = down.by_service().next()?.0.to_owned();
+        let cause = Cause::Unproven { ring: self.rollout.rings[newest].name.clone(), service };
+        Some(if self.is_late() { Assessment::pin(cause, down) } else { Assessment::Wait })
     }
 
     fn hold(&self) -> Assessment {

@@ -13,10 +13,9 @@ use super::pinning::hold;
 use super::step::MayKeep;
 use super::subcluster::Subcluster;
 use super::{plan, proof};
-use crate::entry::{Change, NodeName, Rollout, Stop};
+use crate::entry::{Cause, Change, Heads, NodeName, Rollout, Stop, oldest};
 use crate::error::Result;
 use crate::revisions::trees;
-use crate::revisions::undoing::why_undone;
 
 impl Subcluster<'_> {
     /// Begins the rollout of the newest revisions, in the place of the running one if there is one. Without a subject it ends
@@ -44,7 +43,7 @@ impl Subcluster<'_> {
             to,
             ..Rollout::default()
         };
-        self.add_members(&mut rollout)?;
+        rollout.together = self.add_members(&mut rollout.changes, &rollout.to)?;
         self.settle_stops(&mut rollout, may_keep)?;
         for confirmation in &mut self.record.unconfirmed {
             let fallback = &mut confirmation.fallback;
@@ -75,25 +74,25 @@ impl Subcluster<'_> {
     }
 
     /// The members of DuraVIP agree on one document and on who they are, so their working copies are subjects together.
-    fn add_members(&self, rollout: &mut Rollout) -> Result<()> {
-        if rollout.changes.is_empty() {
-            return Ok(());
+    /// Returns them.
+    pub(super) fn add_members(&self, changes: &mut [Change], to: &Heads) -> Result<BTreeSet<NodeName>> {
+        if changes.is_empty() {
+            return Ok(BTreeSet::new());
         }
-        let members = trees::changed_members(self.view, self.name, &self.stable, &rollout.to)?;
+        let members = trees::changed_members(self.view, self.name, &self.stable, to)?;
         let own = self.nodes().into_iter().map(|node| &node.name);
-        rollout.together = own.filter(|name| members.contains(*name)).cloned().collect();
-        let has_member =
-            |change: &Change| rollout.together.iter().any(|node| change.subjects.contains(WORKING_COPY, node));
+        let together: BTreeSet<NodeName> = own.filter(|name| members.contains(*name)).cloned().collect();
+        let has_member = |change: &Change| together.iter().any(|node| change.subjects.contains(WORKING_COPY, node));
         // No plan shows who is a member. That is in `global`.
-        let is_shown = rollout.changes.iter().any(has_member);
-        for change in &mut rollout.changes {
+        let is_shown = changes.iter().any(has_member);
+        for change in changes {
             let is_cause =
                 if is_shown { has_member(change) } else { change.revisions.iter().any(|(repo, _)| repo.is_global()) };
             if is_cause {
-                change.subjects.extend(rollout.together.iter().map(|node| (WORKING_COPY, node)));
+                change.subjects.extend(together.iter().map(|node| (WORKING_COPY, node)));
             }
         }
-        Ok(())
+        Ok(together)
     }
 
     /// Takes stops into the rollout, and moves the changes that are tied to any other into that stop.
@@ -108,6 +107,7 @@ impl Subcluster<'_> {
             }
         }
         for stop in taken {
+            self.reset_confirmations(&stop);
             let subjects = self.held_back(&stop, &rollout.to)?;
             // Where the newest plan equals the pinned one, nothing changes.
             let pinned = stop.pins.subjects();
@@ -124,6 +124,12 @@ impl Subcluster<'_> {
             rollout.changes.push(Change { revisions, subjects, stop, ..Change::default() });
         }
         for mut stop in kept {
+            // The revert has not ended it, so a person has to.
+            if let Cause::Reverted { .. } = stop.cause {
+                stop.cause = Cause::Aborted { by: "a revert".to_owned() };
+            }
+            self.pin_gained(&mut stop, &rollout.to)?;
+            self.tie_other_repository(&stop, rollout)?;
             let tied = take_tied(&mut rollout.changes, &stop.pins.subjects(), &stop.revisions);
             stop.suspects.extend(tied.iter().flat_map(|change| &change.stop).flat_map(|other| other.suspects.clone()));
             hold(&mut stop, &tied, &self.stable, &rollout.known);
@@ -134,13 +140,45 @@ impl Subcluster<'_> {
         Ok(())
     }
 
+    /// A node that is about to gain a pinned service gets its oldest pin, like one that joins.
+    fn pin_gained(&self, stop: &mut Stop, to: &Heads) -> Result<()> {
+        if stop.is_local() {
+            return Ok(());
+        }
+        for (service, node) in self.subjects_between(&self.nodes(), &self.stable, to)?.iter() {
+            let mut declared = self.view.declarations.get(node).into_iter().flat_map(|all| &all.services);
+            if service != WORKING_COPY
+                && declared.all(|known| known.name != service)
+                && let Some(pin) = stop.pins.oldest_of(service)
+            {
+                stop.pins.hold(service, node, &pin);
+            }
+        }
+        Ok(())
+    }
+
+    /// A pin follows the repository that it does not hold. A commit there may change the pinned plan, and not the newest one.
+    fn tie_other_repository(&self, stop: &Stop, rollout: &mut Rollout) -> Result<()> {
+        for (pin, pinned) in self.by_pin(stop) {
+            let (before, after) = (oldest([&self.stable, &pin]), oldest([&rollout.to, &pin]));
+            let mut changed = self.subjects_between(&self.nodes_of(&pinned), &before, &after)?;
+            changed.retain(|service, node| pinned.contains(service, node));
+            for change in &mut rollout.changes {
+                if change.revisions.iter().any(|(repo, _)| !pin.contains_key(repo) && self.follows(repo)) {
+                    change.subjects.extend(changed.iter());
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// Whether a commit changes a subject of a stop, and its author could have made the stop's commits too.
     fn is_corrected(&self, stop: &Stop, changes: &[Change], may_keep: MayKeep<'_>) -> Result<bool> {
         let pinned = stop.pins.subjects();
         let is_newer =
             |change: &&Change| change.subjects.intersects(&pinned) && change.revisions.is_disjoint(&stop.revisions);
         let newer: Vec<_> = changes.iter().filter(is_newer).flat_map(|change| &change.revisions).collect();
-        if newer.is_empty() || (stop.cause.needs_decision() && !self.is_reverted(stop)?) {
+        if newer.is_empty() || (stop.cause.needs_decision() && !self.is_undone(&stop.suspects)?) {
             return Ok(false);
         }
         for (repo, revision) in newer {
@@ -149,14 +187,5 @@ impl Subcluster<'_> {
             }
         }
         Ok(false)
-    }
-
-    fn is_reverted(&self, stop: &Stop) -> Result<bool> {
-        for (repo, revision) in stop.suspects.iter().filter(|(repo, _)| self.follows(repo)) {
-            if why_undone(self.state, self.view, repo, *revision)?.is_none() {
-                return Ok(false);
-            }
-        }
-        Ok(true)
     }
 }

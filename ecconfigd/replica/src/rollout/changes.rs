@@ -80,10 +80,7 @@ impl Subcluster<'_> {
         let last_tree = trees::files(self.view, self.name, to)?;
         let earlier_tree = trees::files(self.view, self.name, before)?;
         let without_commit = Overlay::new(&last_tree, &earlier_tree, paths.iter().map(String::as_str));
-        let affected = subjects.nodes();
-        let mut nodes = self.nodes();
-        nodes.retain(|node| affected.contains(&node.name));
-        let effective = self.compare(&nodes, &without_commit, &last_tree, paths)?;
+        let effective = self.compare(&self.nodes_of(subjects), &without_commit, &last_tree, paths)?;
 
         // The tree without the commit may have no plans. Then no node is ruled out.
         let services: BTreeSet<&str> = effective.by_service().map(|(service, _)| service).collect();
@@ -94,26 +91,38 @@ impl Subcluster<'_> {
 
     /// Returns the subjects whose pins in a stop make a difference to `to`. That includes those of nodes that have joined since.
     pub(super) fn held_back(&self, stop: &Stop, to: &Heads) -> Result<Subjects> {
-        let mut by_pin: BTreeMap<Vec<u64>, (Heads, Subjects)> = BTreeMap::new();
-        for node in self.nodes() {
-            for (service, pin) in stop.pins.on(&node.name) {
-                let due = oldest([to, &pin]);
-                let key = due.values().map(|head| head.revision).collect();
-                by_pin.entry(key).or_insert_with(|| (due, Subjects::default())).1.insert(service, &node.name);
-            }
-        }
         let mut held_back = Subjects::default();
         let own_paths = self.paths_of(&stop.revisions)?;
-        for (due, pinned) in by_pin.into_values() {
-            let names = pinned.nodes();
-            let mut nodes = self.nodes();
-            nodes.retain(|node| names.contains(&node.name));
+        for (pin, pinned) in self.by_pin(stop) {
+            let due = oldest([to, &pin]);
+            let nodes = self.nodes_of(&pinned);
             let mut differing = self.subjects_between(&nodes, &due, to)?;
             let paths = &changed_paths(self.view, &due, to)? & &own_paths;
             differing.extend(self.readers(&nodes, (&due, to), &paths)?.iter());
+            let members = trees::changed_members(self.view, self.name, &due, to)?;
+            differing.extend(members.iter().map(|node| (WORKING_COPY, node)));
             held_back.extend(pinned.iter().filter(|(service, node)| differing.contains(service, node)));
         }
         Ok(held_back)
+    }
+
+    /// Returns the different pins of a stop, each with its subjects.
+    pub(super) fn by_pin(&self, stop: &Stop) -> Vec<(Heads, Subjects)> {
+        let mut all: BTreeMap<Revisions, (Heads, Subjects)> = BTreeMap::new();
+        for node in self.nodes() {
+            for (service, pin) in stop.pins.on(&node.name) {
+                let key = pin.iter().map(|(repo, head)| (repo.clone(), head.revision)).collect();
+                all.entry(key).or_insert_with(|| (pin, Subjects::default())).1.insert(service, &node.name);
+            }
+        }
+        all.into_values().collect()
+    }
+
+    pub(super) fn nodes_of(&self, subjects: &Subjects) -> Vec<&NodeRecord> {
+        let names = subjects.nodes();
+        let mut nodes = self.nodes();
+        nodes.retain(|node| names.contains(&node.name));
+        nodes
     }
 
     fn paths_of(&self, revisions: &Revisions) -> Result<Paths> {

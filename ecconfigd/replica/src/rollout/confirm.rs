@@ -10,9 +10,7 @@ use repos::Oid;
 
 use super::observation::Observed;
 use super::subcluster::Subcluster;
-use crate::entry::{
-    Announcement, Author, Cause, Confirmation, Deadline, NodeName, Op, RepoName, Revisions, Stop, Subjects,
-};
+use crate::entry::{Announcement, Author, Cause, Confirmation, Deadline, NodeName, Op, RepoName, Revisions, Stop};
 use crate::error::{Error, Result};
 use crate::state::{State, View};
 
@@ -74,7 +72,7 @@ impl Subcluster<'_> {
     /// Pins an unconfirmed commit. It needs another confirmation if it is retried. Blocks.
     pub(super) fn fall_back(&mut self, at: usize, cause: Cause) -> Result<()> {
         let Confirmation { fallback, revisions, .. } = self.record.unconfirmed[at].clone();
-        self.pin(Stop { cause, ..fallback }, &Subjects::default())?;
+        self.pin_revisions(Stop { cause, spread: Revisions::new(), ..fallback })?;
         // It has changed nothing that could be pinned.
         if !self.record.withholds(&revisions) {
             self.record.unconfirmed.retain(|confirmation| confirmation.revisions != revisions);
@@ -125,6 +123,17 @@ pub(crate) fn waiting_in<'a>(view: &'a View, repo: &RepoName, revision: u64) -> 
     waiting(view).filter(|confirmation| confirmation.is_of(repo, revision)).min_by_key(end_ms)
 }
 
+/// The unconfirmed commit whose stop would pin this later revision too.
+pub(super) fn underlying<'a>(
+    view: &'a View,
+    subcluster: &RepoName,
+    repo: &RepoName,
+    revision: u64,
+) -> Option<&'a Confirmation> {
+    let mut all = view.rollouts.get(subcluster)?.waiting();
+    all.find(|confirmation| !confirmation.is_of(repo, revision) && confirmation.fallback.holds(repo, revision))
+}
+
 /// How long a revision may still wait for its confirmation.
 pub(crate) fn confirm_within(view: &View, repo: &RepoName, revision: u64) -> Option<HumanDuration> {
     let left_ms = waiting_in(view, repo, revision)?.left_ms(view.clock_now_ms());
@@ -170,7 +179,7 @@ pub(super) fn describe(confirmation: &Confirmation) -> String {
     format!("{} by {}", revisions.collect::<Vec<_>>().join(" and "), confirmation.author)
 }
 
-/// Confirms a commit in all subclusters. Blocks.
+/// Confirms a commit in all subclusters that do not withhold it. Blocks.
 ///
 /// One that has cut a node off is refused: its author may have got in again only because that node has rolled back. So is one
 /// that no node has yet, which would arrive without a way back.
@@ -180,6 +189,10 @@ pub(crate) fn confirm(state: &State, view: &View, found: &Confirmation) -> Resul
     let mut is_sent = false;
     for mut subcluster in Subcluster::all(state, view, view.clock_now_ms()) {
         if subcluster.record.unconfirmed.iter().all(|other| other.revisions != found.revisions) {
+            continue;
+        }
+        // A retry there needs a confirmation of its own.
+        if subcluster.record.withholds(&found.revisions) {
             continue;
         }
         if let Some(node) = subcluster.cut_off(found) {

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use super::confirm;
 use super::subcluster::{Subcluster, revision_in};
-use crate::entry::{Cause, Op, RepoName, Revisions, Rollout, Stop, Subjects};
+use crate::entry::{Cause, Op, RepoName, Revisions, Rollout, Stop};
 use crate::error::{Error, Result};
 use crate::revisions::history::{open_changes, other_parts};
 use crate::state::{State, View};
@@ -155,7 +155,7 @@ impl Subcluster<'_> {
         let furthest = self.record.running.as_ref().map_or(&self.stable, |rollout| &rollout.to);
         let mut open = named.clone();
         open.retain(|one @ (repo, revision)| {
-            let is_pinned = self.record.stops.iter().any(|stop| stop.revisions.contains(one));
+            let is_pinned = self.record.withholds(&Revisions::from([one.clone()]));
             self.follows(repo) && (running.contains(one) || is_pinned || *revision > revision_in(furthest, repo))
         });
         while let Some(at) = self.record.unconfirmed.iter().position(|confirmation| {
@@ -166,10 +166,6 @@ impl Subcluster<'_> {
         if open.is_empty() {
             return Ok(());
         }
-        // A stop in which only some nodes are pinned stays so.
-        let is_local = open.iter().all(|one| {
-            !running.contains(one) && self.record.stops.iter().any(|stop| stop.is_local && stop.revisions.contains(one))
-        });
-        self.pin(Stop { is_local, ..Stop::new(cause.clone(), open) }, &Subjects::default())
+        self.pin_revisions(Stop::new(cause.clone(), open))
     }
 }

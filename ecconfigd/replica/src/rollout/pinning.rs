@@ -8,28 +8,42 @@ use ec_wire::changes::WORKING_COPY;
 use super::changes::take_tied;
 use super::observation::Observed;
 use super::subcluster::{Subcluster, revision_in};
-use crate::entry::{Change, Deadline, Heads, NodeName, Pins, Replacement, Returning, Stop, Subjects};
+use crate::entry::{
+    Change, Confirmation, Deadline, Heads, NodeName, Pins, Replacement, Returning, Revisions, Stop, Subjects,
+};
 use crate::error::Result;
 use crate::revisions::corrections::correction_of;
-use crate::revisions::undoing::why_undone;
+use crate::revisions::undoing::not_undone;
 use crate::verdict::health_with_target;
 
 /// How long the nodes that roll back hold up the others, and the next rollout.
 const RETURN_MS: u64 = 60_000;
 
+/// Where the subjects that are tied to a failed one are pinned.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Extent {
+    AllNodes,
+    FailedNodes,
+}
+
 impl Subcluster<'_> {
+    /// Adds a stop for revisions that have not failed on any node.
+    pub(super) fn pin_revisions(&mut self, stop: Stop) -> Result<()> {
+        self.pin(stop, &Subjects::default(), Extent::AllNodes)
+    }
+
     /// Adds a stop, with all changes of the running rollout that are tied to it or to the `failed` subjects. The rest of that
     /// rollout goes on.
-    pub(super) fn pin(&mut self, mut stop: Stop, failed: &Subjects) -> Result<()> {
+    pub(super) fn pin(&mut self, mut stop: Stop, failed: &Subjects, extent: Extent) -> Result<()> {
         let mut touched = stop.pins.subjects().nodes();
+        let mut first = failed.nodes();
         let mut is_at_once = stop.cause.needs_decision();
         if let Some(rollout) = &mut self.record.running {
             let mut seed = stop.pins.subjects();
             seed.extend(failed.iter());
-            let tied = if stop.is_local {
-                take_tied_on_nodes(&mut rollout.changes, &seed)
-            } else {
-                take_tied(&mut rollout.changes, &seed, &stop.revisions)
+            let tied = match extent {
+                Extent::AllNodes => take_tied(&mut rollout.changes, &seed, &stop.revisions),
+                Extent::FailedNodes => take_tied_on_nodes(&mut rollout.changes, &seed),
             };
             for change in tied.iter().filter(|change| change.subjects.intersects(failed)) {
                 stop.suspects.extend(change.stop.as_ref().map_or(&change.revisions, |taken| &taken.suspects).clone());
@@ -38,8 +52,13 @@ impl Subcluster<'_> {
             touched.extend(subjects.nodes().into_iter().filter(|node| rollout.has_reached(node)));
             is_at_once |= rollout.together.iter().any(|member| subjects.contains(WORKING_COPY, member));
             hold(&mut stop, &tied, &self.stable, &rollout.known);
+            // They may not have the change yet, and must not get it now.
+            first.extend(rollout.excused.nodes());
         }
-        stop.returning = returning(touched, &failed.nodes(), is_at_once, self.clock_ms);
+        if extent == Extent::FailedNodes {
+            stop.spread.clone_from(&stop.revisions);
+        }
+        stop.returning = returning(touched, &first, is_at_once, self.clock_ms);
         self.add_stop(stop);
         self.go_on()
     }
@@ -52,13 +71,18 @@ impl Subcluster<'_> {
         while let Some(at) = self.record.stops.iter().position(|other| overlaps(&stop, other)) {
             stop = merged(self.record.stops.remove(at), stop);
         }
+        self.reset_confirmations(&stop);
+        self.record.stops.push(stop);
+    }
+
+    /// The time of the commits that a stop withholds begins anew when they are retried.
+    pub(super) fn reset_confirmations(&mut self, stop: &Stop) {
         for confirmation in &mut self.record.unconfirmed {
-            if !stop.is_local && !confirmation.revisions.is_disjoint(&stop.revisions) {
+            if stop.withholds(&confirmation.revisions) {
                 confirmation.deadline = Deadline::NotBegun;
                 confirmation.was_withheld = true;
             }
         }
-        self.record.stops.push(stop);
     }
 
     /// Ends the running rollout if it has no subject left, or else leaves out the nodes to come that have none.
@@ -88,13 +112,23 @@ impl Subcluster<'_> {
         }
         self.end_equal_pins()?;
         for confirmation in std::mem::take(&mut self.record.unconfirmed) {
-            let (repo, revision) = confirmation.first_revision();
-            let is_over = self.stable == self.heads() && why_undone(self.state, self.view, repo, *revision)?.is_some();
-            if !is_over {
+            if !self.is_over(&confirmation)? {
                 self.record.unconfirmed.push(confirmation);
             }
         }
         Ok(())
+    }
+
+    /// Whether the nodes have got the revert of an unconfirmed commit.
+    fn is_over(&self, confirmation: &Confirmation) -> Result<bool> {
+        let subjects = confirmation.fallback.pins.subjects();
+        let is_pinned = self.record.stops.iter().any(|stop| stop.pins.subjects().intersects(&subjects));
+        Ok(self.stable == self.heads() && !is_pinned && self.is_undone(&confirmation.revisions)?)
+    }
+
+    pub(super) fn is_undone(&self, revisions: &Revisions) -> Result<bool> {
+        let standing = not_undone(self.state, self.view, revisions)?;
+        Ok(!standing.iter().any(|(repo, _)| self.follows(repo)))
     }
 
     /// Ends the pins at which the plans equal the stable ones, and the stops without any other. The nodes that have joined get
@@ -167,6 +201,7 @@ pub(super) fn hold(stop: &mut Stop, changes: &[Change], stable: &Heads, known: &
         }
         if let Some(taken) = &change.stop {
             stop.pins.merge(&taken.pins);
+            stop.spread.extend(taken.spread.iter().cloned());
         }
         stop.revisions.extend(change.revisions.iter().cloned());
     }
@@ -193,14 +228,14 @@ fn take_tied_on_nodes(changes: &mut [Change], subjects: &Subjects) -> Vec<Change
 /// Half of the nodes that work keep the change until the others have rolled back.
 fn returning(
     mut now: BTreeSet<NodeName>,
-    failed: &BTreeSet<NodeName>,
+    first: &BTreeSet<NodeName>,
     is_at_once: bool,
     since_clock_ms: u64,
 ) -> Option<Returning> {
     if now.is_empty() {
         return None;
     }
-    let working = &now - failed;
+    let working = &now - first;
     let waiting = if is_at_once { 0 } else { working.len() / 2 };
     let later: BTreeSet<NodeName> = working.into_iter().take(waiting).collect();
     now.retain(|node| !later.contains(node));
@@ -210,11 +245,12 @@ fn returning(
 /// The cause that needs a decision stays, or else the newer one.
 fn merged(older: Stop, newer: Stop) -> Stop {
     let keeps_older = older.cause.needs_decision() && !newer.cause.needs_decision();
+    let spread = &(&older.spread - &newer.revisions) | &newer.spread;
     let (mut kept, other) = if keeps_older { (older, newer) } else { (newer, older) };
     kept.pins.merge(&other.pins);
     kept.revisions.extend(other.revisions);
     kept.suspects.extend(other.suspects);
-    kept.is_local &= other.is_local;
+    kept.spread = spread;
     kept.is_retried = false;
     // No node that has its pins may lose them, so all roll back now.
     let mut both = kept.returning.take().into_iter().chain(other.returning);

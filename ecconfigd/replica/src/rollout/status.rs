@@ -8,12 +8,12 @@ use ec_wire::units::HumanDuration;
 use ec_wire::verdict::RunningCommit;
 use ec_wire::{RolloutRing, RolloutStage, StopCause, SubclusterRollout};
 
-use super::confirm::waiting_in;
+use super::confirm::{describe, underlying, waiting_in};
 use super::subcluster::revision_in;
 use crate::entry::{Cause, NodeName, RepoName, Revisions, Rollout, Stop, oldest};
 use crate::error::Result;
 use crate::revisions::history::why_reverted;
-use crate::revisions::undoing::why_undone;
+use crate::revisions::undoing::{not_undone, why_undone};
 use crate::state::{State, View};
 
 /// The state of a revision in the subclusters that get it: in those with rollouts, and in all if it is one of `global`, or was
@@ -55,7 +55,8 @@ struct Case<'a> {
 impl Case<'_> {
     fn stage(&self, state: RolloutStage, reason: Option<String>) -> SubclusterRollout {
         let at_once = !self.view.rollouts.contains_key(self.name);
-        SubclusterRollout { reason, at_once, ..SubclusterRollout::new(self.name.to_string(), state) }
+        let unconfirmed_base = underlying(self.view, self.name, self.repo, self.revision).map(describe);
+        SubclusterRollout { reason, at_once, unconfirmed_base, ..SubclusterRollout::new(self.name.to_string(), state) }
     }
 
     fn unreverted(&self) -> Result<SubclusterRollout> {
@@ -64,7 +65,7 @@ impl Case<'_> {
             if stop.is_retried {
                 return self.waiting();
             }
-            let shown = shown(self.state, self.name, stop, stop.reason())?;
+            let shown = shown(self.state, self.view, self.name, stop, stop.reason())?;
             return Ok(SubclusterRollout {
                 stop: Some(shown),
                 ..self.stage(RolloutStage::Stopped, Some(stop.reason()))
@@ -176,18 +177,18 @@ fn commits(state: &State, revisions: &Revisions) -> Result<Vec<RunningCommit>> {
     Ok(commits)
 }
 
-/// Returns the stops of all subclusters. Their reasons quote the output of nodes only if `may_quote`.
-pub(crate) fn stops(state: &State, view: &View, may_quote: bool) -> Result<Vec<ec_wire::Stop>> {
+/// Returns the stops of all subclusters. Their reasons quote the output of nodes only where `may_quote`.
+pub(crate) fn stops(state: &State, view: &View, may_quote: impl Fn(&RepoName) -> bool) -> Result<Vec<ec_wire::Stop>> {
     let mut all = Vec::new();
     for (name, record) in view.rollouts.iter() {
         for stop in &record.stops {
-            all.push(shown(state, name, stop, if may_quote { stop.reason() } else { stop.summary() })?);
+            all.push(shown(state, view, name, stop, if may_quote(name) { stop.reason() } else { stop.summary() })?);
         }
     }
     Ok(all)
 }
 
-fn shown(state: &State, subcluster: &RepoName, stop: &Stop, reason: String) -> Result<ec_wire::Stop> {
+fn shown(state: &State, view: &View, subcluster: &RepoName, stop: &Stop, reason: String) -> Result<ec_wire::Stop> {
     let commits = commits(state, &stop.revisions)?;
     let suspect = stop.suspects.last().or(stop.revisions.last());
     let is_suspect = |commit: &&RunningCommit| {
@@ -211,8 +212,29 @@ fn shown(state: &State, subcluster: &RepoName, stop: &Stop, reason: String) -> R
         reason,
         failed: stop.failures.iter().map(|failure| failure.node.to_string()).collect(),
         pinned: describe_pins(stop),
+        remedy: remedy(state, view, subcluster, stop)?,
         commits,
         returning: stop.returning.is_some(),
+    })
+}
+
+/// Says how a person ends a stop.
+fn remedy(state: &State, view: &View, subcluster: &RepoName, stop: &Stop) -> Result<String> {
+    // With several subclusters, the reader's working copy may be that of another one.
+    let is_usual = |repo: &RepoName| view.targets.len() == 1 && repo == subcluster;
+    let option = |repo: &RepoName| if is_usual(repo) { String::new() } else { format!(" --repo {repo}") };
+    let retry = format!("`eccfg rollout retry{}`", option(subcluster));
+    let mut reverts = Vec::new();
+    for (repo, revision) in not_undone(state, view, &stop.suspects)?.iter().rev() {
+        reverts.push(format!("`eccfg revert --commit r{revision}{}`", option(repo)));
+    }
+    Ok(match (&stop.cause, reverts.first()) {
+        (Cause::Reverted { .. }, _) => "the next rollout brings the revert".to_owned(),
+        (_, None) => format!("send the remaining changes with {retry}"),
+        (cause, _) if cause.needs_decision() => {
+            format!("run {}, or send the change again with {retry}", reverts.join(" and "))
+        }
+        (_, Some(revert)) => format!("commit a fix, or run {revert}; if the change is not the cause, run {retry}"),
     })
 }
 
@@ -231,7 +253,7 @@ fn describe_pins(stop: &Stop) -> String {
     }
     let nodes: BTreeSet<NodeName> = subjects.nodes();
     let names: Vec<&str> = nodes.iter().map(NodeName::as_str).collect();
-    let place = if stop.is_local || names.len() == 1 { with_commas(&names) } else { "all nodes".to_owned() };
+    let place = if stop.is_local() || names.len() == 1 { with_commas(&names) } else { "all nodes".to_owned() };
     format!("{} {verb} at {} on {place}", with_commas(&services), revisions.join(" and "))
 }
 

@@ -8,7 +8,10 @@ use super::excuses::{Baseline, Outages};
 use super::observation::{Observations, Observed};
 use super::subcluster::{Subcluster, revision_in};
 use super::{plan, proof};
-use crate::entry::{ActorRecord, Cause, Heads, NodeName, Op, RepoName, Revisions, RolloutsRecord, Stop, Subjects};
+use crate::entry::{
+    ActorRecord, AuditEvent, AuditOutcome, Author, Cause, Heads, NodeName, Op, RepoName, Revisions, RolloutsRecord,
+    Stop, names_of,
+};
 use crate::error::Result;
 use crate::revisions::trees::{self, policy_at};
 use crate::revisions::undoing::undone_later;
@@ -66,13 +69,37 @@ pub(crate) fn next(state: &State, view: &View, observed: &Observed, may_keep: Ma
             return Ok(Some(Work::Probe(subcluster.name.clone(), nodes)));
         }
         if subcluster.has_changed() {
-            return Ok(Some(Work::Propose(subcluster.into_ops()?)));
+            let recorded = subcluster.record_new_stops();
+            return Ok(Some(Work::Propose([subcluster.into_ops()?, recorded].concat())));
         }
     }
     Ok(None)
 }
 
 impl Subcluster<'_> {
+    /// Returns the entries of the audit log for the stops that a step has added.
+    fn record_new_stops(&self) -> Vec<Op> {
+        let before = &self.view.rollouts[self.name].stops;
+        let is_new = |stop: &&Stop| {
+            before.iter().all(|known| known.cause != stop.cause || !stop.suspects.is_subset(&known.revisions))
+        };
+        let entry = |stop: &Stop| {
+            Op::Audit(AuditEvent {
+                origin: ActorRecord { user: Author::of_cluster(&self.view.cluster).user, ..ActorRecord::default() },
+                action: "rollout.stop".to_owned(),
+                on: self.name.to_string(),
+                result: AuditOutcome::Done,
+                detail: format!(
+                    "{}: {}",
+                    names_of(stop.suspects.iter().map(|(repo, revision)| (repo, revision))),
+                    stop.summary()
+                ),
+                count: 1,
+            })
+        };
+        self.record.stops.iter().filter(is_new).map(entry).collect()
+    }
+
     /// Takes the first step that changes something. Returns the nodes to probe, if a rollout needs that before it begins.
     fn step(&mut self, observed: &Observed, may_keep: MayKeep<'_>) -> Result<Option<Vec<NodeName>>> {
         if self.record.inherited.is_some() {
@@ -91,10 +118,10 @@ impl Subcluster<'_> {
             }
             return Ok(None);
         }
+        self.forward_own_commits(&Observations::new())?;
         if has_newcomer(self.view, self.name, &self.record) {
             self.end_equal_pins()?;
         }
-        self.forward_own_commits(&Observations::new())?;
         if self.has_changed() || is_returning(&self.record) || !is_about_to_begin(self.view, self.name) {
             return Ok(None);
         }
@@ -146,8 +173,8 @@ impl Subcluster<'_> {
         }
         let members: Vec<&NodeName> = self.nodes().into_iter().map(|node| &node.name).collect();
         let assessment = Assessor { rollout: &rollout, observed, nodes: &nodes, members: &members }.assess();
-        if let Assessment::Pin(stop, failed) = assessment {
-            return self.pin(*stop, &failed);
+        if let Assessment::Pin(stop, failed, extent) = assessment {
+            return self.pin(*stop, &failed, extent);
         }
         self.follow_queue(observed, may_keep)?;
         if !self.has_changed() {
@@ -195,7 +222,7 @@ impl Subcluster<'_> {
             }
         }
         if let Some(stop) = self.stop_for_revert(&rollout.revisions(), &rollout.to)? {
-            return self.pin(stop, &Subjects::default());
+            return self.pin_revisions(stop);
         }
         if !is_postponed && let Some(rollout) = &mut self.record.running {
             rollout.compared = heads;

@@ -108,6 +108,19 @@ fn working_nodes_roll_back_half_at_a_time() {
 }
 
 #[test]
+fn node_that_was_away_has_its_pin_at_once() {
+    let mut cluster = Cluster::new(7, "[[ring]]\nnodes = [\"n6\"]\n");
+    cluster.nodes[0].is_off = true;
+    cluster.pass(3600);
+    cluster.commit(&[("web", "bad on n2 n3 n4 n5")]);
+    for index in [6, 1, 2, 3, 4, 5] {
+        cluster.act(index);
+        cluster.lead();
+    }
+    assert_eq!((cluster.stops().len(), cluster.due("web")[0].as_str()), (1, "first"));
+}
+
+#[test]
 fn few_failures_in_the_last_ring_pin_only_their_nodes() {
     let mut cluster = Cluster::new(5, RINGS);
     cluster.commit(&[("web", "bad on n3")]);

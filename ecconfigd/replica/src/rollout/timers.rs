@@ -1,5 +1,7 @@
 //! What a node has to know beside its target: when to roll it back by itself, and how long to watch it.
 
+use std::collections::BTreeSet;
+
 use ec_wire::{AgentTarget, Timers, Unconfirmed};
 
 use super::subcluster::revision_in;
@@ -18,6 +20,8 @@ pub(crate) fn assignment(view: &View, subcluster: &RepoName, node: &NodeName, cl
     }
     if let Some(rollout) = view.rollout(subcluster).filter(|rollout| rollout.has_reached(node)) {
         timers.in_rings = true;
+        let judged: BTreeSet<&str> = rollout.changes.iter().flat_map(|change| change.subjects.on(node)).collect();
+        timers.judged = judged.into_iter().map(str::to_owned).collect();
         if rollout.ring_of(node) == rollout.newest() {
             timers.hold_ms = hold_left_ms(rollout, clock_ms);
         }

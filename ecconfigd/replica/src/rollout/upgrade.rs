@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use super::changes::take_tied;
 use super::pinning::hold;
-use super::subcluster::Subcluster;
+use super::subcluster::{Subcluster, revision_in};
 use crate::entry::{Cause, Head, Heads, Lead, NodeName, Revisions, Stop, Subjects};
 use crate::error::Result;
 
@@ -24,9 +24,12 @@ impl Subcluster<'_> {
             hold(&mut self.record.unconfirmed[at].fallback, &tied, &before, &known);
         }
 
-        let changes = self.changes(&self.stable, &heads)?;
+        let mut changes = self.changes(&self.stable, &heads)?;
+        self.add_members(&mut changes, &heads)?;
         let revisions: Revisions = changes.iter().flat_map(|change| change.revisions.clone()).collect();
-        let mut stop = Stop { is_local: !leads.is_empty(), ..Stop::new(Cause::Upgrade, revisions) };
+        let mut spread = revisions.clone();
+        spread.retain(|(repo, revision)| leads.values().any(|lead| revision_in(&lead.heads, repo) >= *revision));
+        let mut stop = Stop { spread, ..Stop::new(Cause::Upgrade, revisions) };
         hold(&mut stop, &changes, &self.stable, &known);
         self.pin_leads(&mut stop, &leads, &heads)?;
         self.stable = heads;

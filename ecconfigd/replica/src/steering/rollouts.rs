@@ -14,12 +14,12 @@ use crate::actor::Actor;
 use crate::commit::{BatchBuilder, CommitAnswer, CommitRequest, Propose as _, PushOutcome, PushRequest};
 use crate::core::Core;
 use crate::entry::{
-    AuditEvent, Author, Confirmation, Deadline, Op, Outcome, RepoName, RevisionRecord, Revisions, Rollout,
+    AuditEvent, Author, Confirmation, Deadline, Op, Outcome, RepoName, RevisionRecord, Revisions, Rollout, names_of,
 };
 use crate::error::{Error, Result};
 use crate::revisions;
 use crate::rollout::{self, Aborted, Confirmed};
-use crate::state::View;
+use crate::state::{State, View};
 
 /// How long an operator's command waits for the rollout of a commit that was just made.
 const BEGIN_TIMEOUT: Duration = super::baselines::ANSWER_TIMEOUT.saturating_add(Duration::from_secs(3));
@@ -61,23 +61,17 @@ impl Rollouts<'_> {
 
     /// Executes an operator's command. False if there was no rollout that it could apply to.
     pub async fn command(self, actor: &Actor, repo: &RepoName, action: RolloutAction, by: &str) -> Result<bool> {
+        let (recorded, change): (_, fn(&State, &View, &RepoName, &str) -> Vec<Op>) = match action {
+            RolloutAction::Pause => ("rollout.pause", rollout::pause),
+            RolloutAction::Resume => ("rollout.resume", |state, view, repo, _| rollout::resume(state, view, repo)),
+            RolloutAction::Promote => ("rollout.promote", |state, view, repo, _| rollout::promote(state, view, repo)),
+            RolloutAction::Abort => return Ok(self.abort(actor, repo, None, by).await?.is_some()),
+        };
         self.await_beginning(repo).await?;
         let (repo, by) = (repo.clone(), by.to_owned());
-        let recorded = match action {
-            RolloutAction::Pause => "rollout.pause",
-            RolloutAction::Resume => "rollout.resume",
-            RolloutAction::Abort => "rollout.abort",
-            RolloutAction::Promote => "rollout.promote",
-        };
         let recorded = Op::Audit(actor.event(recorded, repo.as_str()));
         let make = move |core: &Core, view: &View| -> Result<_> {
-            let state = &core.inner.proposer.state;
-            let mut ops = match action {
-                RolloutAction::Pause => rollout::pause(state, view, &repo, &by),
-                RolloutAction::Resume => rollout::resume(state, view, &repo),
-                RolloutAction::Promote => rollout::promote(state, view, &repo),
-                RolloutAction::Abort => rollout::abort(state, view, &repo, None, &by)?.0,
-            };
+            let mut ops = change(&core.inner.proposer.state, view, &repo, &by);
             if !ops.is_empty() {
                 ops.push(recorded.clone());
             }
@@ -199,6 +193,14 @@ impl Rollouts<'_> {
         rollout::waiting_in(&view, repo, revision).is_some_and(|found| self.check_kept(actor, &found.revisions).is_ok())
     }
 
+    /// Whether it may also abort it, which pins the later commits to its services too. Blocks.
+    pub fn may_abort(self, actor: &Actor, repo: &RepoName, revision: u64) -> bool {
+        let view = self.core.view();
+        let all = view.rollouts.values().flat_map(|record| record.waiting());
+        let mut pinned = all.filter(|found| found.is_of(repo, revision)).map(|found| &found.fallback.revisions);
+        self.may_confirm(actor, repo, revision) && pinned.all(|revisions| self.check_kept(actor, revisions).is_ok())
+    }
+
     /// Refuses to make revisions final that the client could not have committed. Blocks.
     pub(super) fn check_kept(self, actor: &Actor, revisions: &Revisions) -> Result<()> {
         let proposer = &self.core.inner.proposer;
@@ -283,7 +285,7 @@ impl Rollouts<'_> {
     }
 
     /// The stops of all subclusters. Their reasons have the output of nodes only if `may_quote`. Blocks.
-    pub fn stops(self, may_quote: bool) -> Result<Vec<Stop>> {
+    pub fn stops(self, may_quote: impl Fn(&RepoName) -> bool) -> Result<Vec<Stop>> {
         rollout::stops(&self.core.inner.proposer.state, &self.core.view(), may_quote)
     }
 
@@ -330,9 +332,4 @@ impl Rollouts<'_> {
 /// False if a write has certainly made no revision.
 fn may_have_moved<T>(result: &Result<T>, has_moved: impl Fn(&T) -> bool) -> bool {
     result.as_ref().map_or_else(|error| matches!(error, Error::Unavailable(_)), has_moved)
-}
-
-/// `r4 of default, r2 of global`.
-fn names_of<'a>(revisions: impl IntoIterator<Item = (&'a RepoName, &'a u64)>) -> String {
-    revisions.into_iter().map(|(repo, revision)| format!("r{revision} of {repo}")).collect::<Vec<_>>().join(", ")
 }

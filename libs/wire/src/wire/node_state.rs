@@ -181,7 +181,7 @@ impl NodeFailure {
                 ),
             },
             (FailureCause::RollbackFailed, _) => format!("repair {service} on {node}, then run {retry}"),
-            (FailureCause::WentBack, _) => "`eccfg rollout` shows whether the cluster has reverted the change".into(),
+            (FailureCause::WentBack, _) => "`eccfg rollout` shows whether the change is pinned".into(),
             (FailureCause::ServersWentBack, _) => {
                 "`eccfg doctor` names the commits that the servers lack; then run `eccfg cluster new-epoch`".into()
             }

@@ -182,6 +182,10 @@ pub struct SubclusterRollout {
     /// While it is `replaced`: the later revision that changes the same lines.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub corrected_by: Option<u64>,
+    /// An earlier commit to the same services that waits for its confirmation, such as `r4 of default by Name <mail>`. If that
+    /// is rolled back, so is this revision.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unconfirmed_base: Option<String>,
     /// The commits of users that the running rollout brings. A revision that is `waiting` is queued behind them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub running: Vec<RunningCommit>,
@@ -206,6 +210,7 @@ impl SubclusterRollout {
             unconfirmed: Vec::new(),
             from: None,
             corrected_by: None,
+            unconfirmed_base: None,
             running: Vec::new(),
             ahead_hold_left: None,
         }

@@ -25,6 +25,9 @@ pub struct Timers {
     /// The target is that of a rollout which has not ended.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub in_rings: bool,
+    /// The node's services that this rollout changes. The node may have their change already, from an earlier target.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub judged: Vec<String>,
     /// What is left of the hold of the node's ring.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hold_ms: Option<u64>,
@@ -114,30 +117,13 @@ pub struct Stop {
     pub failed: Vec<String>,
     /// Such as `nginx stays at r7 on all nodes`.
     pub pinned: String,
+    /// How a person ends it.
+    pub remedy: String,
     /// All commits that it holds back.
     pub commits: Vec<RunningCommit>,
     /// Nodes that had these commits are still rolling back.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub returning: bool,
-}
-
-impl Stop {
-    /// Says how a person ends it.
-    pub fn remedy(&self) -> String {
-        let Self { repo, revision, subcluster, .. } = self;
-        let option = |name: &str| if name == "default" { String::new() } else { format!(" --repo {name}") };
-        let revert = format!("`eccfg revert --commit r{revision}{}`", option(repo));
-        let retry = format!("`eccfg rollout retry{}`", option(subcluster));
-        match self.cause {
-            StopCause::Failed | StopCause::Silence => {
-                format!("commit a fix, or run {revert}; if the change is not the cause, run {retry}")
-            }
-            StopCause::Reverted => "the next rollout brings the revert".to_owned(),
-            StopCause::Aborted | StopCause::Unconfirmed | StopCause::Upgrade => {
-                format!("run {revert}, or send the change again with {retry}")
-            }
-        }
-    }
 }
 
 /// Why services are pinned.

@@ -157,7 +157,7 @@ impl Facts {
             repos: core.repos().all().into_iter().map(repo).collect(),
             recorded: core.diagnosis().findings()?,
             rollouts: core.rollouts().running(),
-            stops: core.rollouts().stops(false)?,
+            stops: core.rollouts().stops(|_| false)?,
             secrets: core.secrets().all().map_err(|error| error.to_string()),
             secret_notice: app.limits.current().secret_notice,
             used_tokens: token_uses::of_programs(core)?,

@@ -372,10 +372,12 @@ fn may_follow(caller: &Caller, repo: &str) -> bool {
 /// Removes what nodes have written, and the names of their services.
 pub(super) fn hide_reasons(stage: &mut SubclusterRollout) {
     hide(&mut stage.reason);
-    if let Some(stop) = &mut stage.stop {
-        HIDDEN.clone_into(&mut stop.reason);
-        "services stay at an earlier revision".clone_into(&mut stop.pinned);
-    }
+    stage.stop.iter_mut().for_each(hide_services);
+}
+
+pub(super) fn hide_services(stop: &mut Stop) {
+    HIDDEN.clone_into(&mut stop.reason);
+    "services stay at an earlier revision".clone_into(&mut stop.pinned);
 }
 
 fn hide(text: &mut Option<String>) {

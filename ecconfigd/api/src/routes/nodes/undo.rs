@@ -91,15 +91,18 @@ async fn stops(
 ) -> Result<JsonBody<Vec<Stop>>, ApiError> {
     authorize(&caller, Action::Read(&repo))?;
     app.core.repos().get_or_catch_up(&repo).await?;
-    let reads_reports = super::rollouts::authorize_reports(&app, &caller, &repo, None).is_ok();
     let shared = Arc::clone(&app);
     let read = move || {
+        let reads_reports = |name: &RepoName| super::rollouts::authorize_reports(&shared, &caller, name, None).is_ok();
         let mut stops = shared.core.rollouts().stops(reads_reports)?;
         stops.retain(|stop| {
             stop.subcluster == repo.as_str() || stop.commits.iter().any(|commit| commit.repo == repo.as_str())
         });
         for stop in &mut stops {
             super::rollouts::show_stop(&shared, &caller, stop);
+            if !stop.subcluster.parse().is_ok_and(|name| authorize(&caller, Action::Read(&name)).is_ok()) {
+                super::rollouts::hide_services(stop);
+            }
         }
         Ok(JsonBody(stops))
     };
@@ -144,7 +147,7 @@ async fn abort(
         let is_committer = authorize(&caller, Action::Commit(&repo)).is_ok();
         let Some(revision) = request.revision.filter(|_| is_committer) else { return Err(refusal) };
         let (core, actor, repo) = (app.core.clone(), caller.actor(), repo.clone());
-        if !app.blocking(move || Ok(core.rollouts().may_confirm(&actor, &repo, revision))).await? {
+        if !app.blocking(move || Ok(core.rollouts().may_abort(&actor, &repo, revision))).await? {
             return Err(refusal);
         }
     }

@@ -86,6 +86,13 @@ impl Cluster {
         self.head()
     }
 
+    pub(super) fn store_global(&mut self, files: &[(&str, &str)]) {
+        let global = RepoName::global();
+        let base = self.leader.view().head(&global).unwrap().revision;
+        let changes = files.iter().map(|(path, text)| put(path, text)).collect();
+        self.leader.commit("alice", (&global, base), changes, "Change", None).unwrap();
+    }
+
     pub(super) fn commit(&mut self, files: &[(&str, &str)]) -> u64 {
         let revision = self.store("alice", files, "Change", None);
         self.lead();
@@ -195,8 +202,13 @@ impl Cluster {
 
     /// What users read about the stops.
     pub(super) fn shown(&self) -> Vec<String> {
-        let stops = crate::rollout::stops(self.leader.state(), &self.leader.view(), true).unwrap();
+        let stops = crate::rollout::stops(self.leader.state(), &self.leader.view(), |_| true).unwrap();
         stops.iter().map(|stop| format!("r{}: {}; {}", stop.revision, stop.reason, stop.pinned)).collect()
+    }
+
+    /// That of the first stop.
+    pub(super) fn remedy(&self) -> String {
+        crate::rollout::stops(self.leader.state(), &self.leader.view(), |_| true).unwrap().remove(0).remedy
     }
 
     pub(super) fn stage(&self, revision: u64) -> RolloutStage {

@@ -4,6 +4,7 @@ use ec_wire::RolloutStage;
 
 use super::cluster::{Cluster, default, name};
 use super::{HOLD, RINGS};
+use crate::rollout::stages;
 
 const CONFIRM_MS: Option<u64> = Some(100_000);
 
@@ -167,4 +168,108 @@ fn queued_commit_cannot_be_confirmed() {
     cluster.store("bob", &[("web", "risky")], "Change", CONFIRM_MS);
     cluster.settle();
     assert!(cluster.leader.confirm("bob").unwrap_err().to_string().contains("no node has r3 of default"));
+}
+
+#[test]
+fn failed_fix_keeps_the_time_of_a_commit_that_other_nodes_run() {
+    let mut cluster = Cluster::new(5, RINGS);
+    cluster.store("alice", &[("web", "bad on n4")], "Change", CONFIRM_MS);
+    cluster.settle();
+    cluster.commit(&[("web", "bad")]);
+    cluster.settle();
+    assert_eq!(cluster.due("web")[3..], ["bad on n4", "first"]);
+    cluster.pass(100);
+    assert_eq!(cluster.due("web"), ["first"; 5]);
+}
+
+#[test]
+fn aborted_revert_keeps_the_time_of_its_commit() {
+    let mut cluster = Cluster::new(2, RINGS);
+    cluster.store("alice", &[("web", "risky")], "Change", CONFIRM_MS);
+    cluster.settle();
+    let revert = cluster.store("alice", &[("web", "first")], "Revert r2", None);
+    cluster.lead();
+    abort(&mut cluster, Some(revert));
+    assert_eq!(cluster.due("web"), ["risky"; 2]);
+    cluster.pass(100);
+    assert_eq!(cluster.due("web"), ["first"; 2]);
+}
+
+#[test]
+fn revision_that_most_nodes_keep_cannot_be_aborted() {
+    let mut cluster = Cluster::new(5, RINGS);
+    let revision = cluster.commit(&[("web", "bad on n4")]);
+    cluster.settle();
+    let before = cluster.stops();
+    assert_eq!(abort(&mut cluster, Some(revision)), Vec::<u64>::new());
+    assert_eq!(cluster.stops(), before);
+}
+
+#[test]
+fn remedy_names_what_is_left_to_revert() {
+    let mut cluster = Cluster::new(2, RINGS);
+    cluster.store("alice", &[("web", "harmful")], "Change", None);
+    cluster.commit(&[("web", "harmful"), ("db", "new")]);
+    abort(&mut cluster, None);
+    assert!(cluster.remedy().starts_with("run `eccfg revert --commit r3` and `eccfg revert --commit r2`, or"));
+    cluster.store("alice", &[("db", "first")], "Revert r3", None);
+    cluster.settle();
+    assert!(cluster.remedy().starts_with("run `eccfg revert --commit r2`, or"), "{}", cluster.remedy());
+}
+
+#[test]
+fn revert_without_the_permissions_of_its_ties_leaves_a_stop_for_a_person() {
+    let mut cluster = Cluster::new(3, RINGS);
+    cluster.leader.limited.insert("intern".to_owned());
+    cluster.store("alice", &[("web", "new"), ("db", "new")], "Change", None);
+    cluster.store("intern", &[("web", "wrong")], "Change", None);
+    cluster.lead();
+    cluster.act(0);
+    cluster.lead();
+    cluster.store("intern", &[("web", "new")], "Revert r3", None);
+    cluster.settle();
+    assert_eq!(cluster.shown(), ["r3: aborted by a revert; db, web stay at r1 on all nodes"]);
+    assert_eq!(cluster.remedy(), "send the remaining changes with `eccfg rollout retry`");
+}
+
+#[test]
+fn retry_after_a_restore_has_a_time_limit() {
+    let mut cluster = Cluster::new(2, RINGS);
+    cluster.store("alice", &[("web", "risky")], "Change", CONFIRM_MS);
+    cluster.settle();
+    cluster.pass(100);
+    cluster.settle();
+    let backup = cluster.leader.back_up().unwrap();
+    cluster.leader.restore(&backup).unwrap();
+    cluster.settle();
+    retry(&mut cluster);
+    assert_eq!(cluster.running("web"), ["risky"; 2]);
+    cluster.pass(100);
+    assert_eq!(cluster.due("web"), ["first"; 2]);
+}
+
+#[test]
+fn later_commit_names_the_unconfirmed_one_below_it() {
+    let mut cluster = Cluster::new(2, RINGS);
+    cluster.store("bob", &[("web", "risky")], "Change", CONFIRM_MS);
+    cluster.settle();
+    let bases = ["db", "web"].map(|service| {
+        let revision = cluster.commit(&[(service, "later")]);
+        cluster.settle();
+        let stages = stages(cluster.leader.state(), &cluster.leader.view(), &default(), revision).unwrap();
+        stages[&default()].unconfirmed_base.clone()
+    });
+    assert_eq!(bases, [None, Some("r2 of default by bob <bob@c>".to_owned())]);
+}
+
+#[test]
+fn aborted_change_of_members_stays_pinned() {
+    let mut cluster = Cluster::new(2, RINGS);
+    let entries = |last: u8| format!("[node.n0]\naddress = '192.0.2.1'\n[node.n1]\naddress = '192.0.2.{last}'\n");
+    cluster.store_global(&[("cluster.toml", &entries(2)), ("duravip.toml", "")]);
+    cluster.settle();
+    cluster.store_global(&[("cluster.toml", &entries(3))]);
+    cluster.lead();
+    abort(&mut cluster, None);
+    assert_eq!(cluster.shown(), ["r3: aborted by alice; working copy stays at r2 of global on all nodes"]);
 }

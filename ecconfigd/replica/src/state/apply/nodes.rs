@@ -253,7 +253,7 @@ impl Applying<'_, '_> {
             return Ok(Outcome::Refused(format!("there is no subcluster {to}")));
         }
         // Its rings were chosen without this node.
-        if self.view.ahead.contains_key(to) {
+        if self.view.ahead.contains_key(to) || self.old_rollout(to)?.is_some_and(|record| record.running().is_some()) {
             return Ok(Outcome::Refused(format!("a rollout is running in {to}; move the node when it has ended")));
         }
         // For the new subcluster this is an enrolment: earlier commits were not judged for the node's services, and

@@ -103,7 +103,7 @@ mod tests {
     fn finding_keeps_its_labels_until_its_end() {
         let sent = body(&samples::stopped_rollout("Tell @all"), 61_000);
         let labels =
-            json!({"cluster": "prod", "severity": "warning", "alertname": "rollout-stopped", "subject": "default:r7"});
+            json!({"cluster": "prod", "severity": "critical", "alertname": "rollout-stopped", "subject": "default:r7"});
         for (alert, ends) in [(&sent[0], "1970-01-01T00:06:01.000Z"), (&sent[1], "1970-01-01T00:00:57.000Z")] {
             assert_eq!(alert["labels"], labels);
             assert_eq!(alert["startsAt"], "1970-01-01T00:00:05.000Z");

@@ -100,13 +100,13 @@ mod tests {
     #[test]
     fn text_has_finding_commit_and_link() {
         let [begun, ended] = samples::stopped_rollout("Raise the workers");
-        let expected = "[prod] Warning: The cluster has stopped and reverted a change (rollout-stopped)\n\
-                        r7 of default was reverted\n\
+        let expected = "[prod] Error: A rollout has stopped, and services are pinned to an earlier revision (rollout-stopped)\n\
+                        r7 of default has stopped\n\
                         r7 of default by Ann, pushed by ci: Raise the workers\n\
                         https://n1:2027/configuration/default/commit/7";
         assert_eq!(body(&begun)["text"], expected);
-        assert!(attachment(&begun)["text"].as_str().is_some_and(|text| text.contains("Correct it, and commit it.")));
-        assert!(text(&ended).starts_with("[prod] Ended: The cluster has stopped"), "{}", text(&ended));
+        assert!(attachment(&begun)["text"].as_str().is_some_and(|text| text.contains("Commit a fix")));
+        assert!(text(&ended).starts_with("[prod] Ended: A rollout has stopped"), "{}", text(&ended));
     }
 
     #[test]

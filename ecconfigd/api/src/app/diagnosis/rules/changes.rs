@@ -65,7 +65,7 @@ fn stopped(stops: &[Stop]) -> Vec<Found> {
     for ((repo, revision), stops) in by_revision {
         let message = stops.iter().copied().map(describe).collect::<Vec<_>>().join(". ");
         let found = Found::new(&codes::ROLLOUT_STOPPED, &message).about_revision(repo, revision);
-        let found = Found { own_remedy: Some(format!("To end it, {}.", stops[0].remedy())), ..found };
+        let found = Found { own_remedy: Some(format!("To end it, {}.", stops[0].remedy)), ..found };
         all.push(found.sent_as(AlertEvent::RolloutStopped, &stops[0].subcluster, &message));
     }
     all
