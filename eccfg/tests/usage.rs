@@ -20,6 +20,7 @@ const COMMANDS: &[&[&str]] = &[
     &["rollout", "pause"],
     &["rollout", "resume"],
     &["rollout", "abort"],
+    &["rollout", "retry"],
     &["rollout", "promote"],
     &["status"],
     &["diff"],

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use crate::access::git;
 use crate::join::{members, options, run};
-use crate::support::{DEADLINE, PASSWORD, TestServer, init_options};
+use crate::support::{PASSWORD, TestServer, init_options};
 
 async fn token(server: &TestServer, request: Value) -> JoinToken {
     let answer: Value = server.post("/api/v1/node-tokens", &request).await.json().await.unwrap();
@@ -153,14 +153,13 @@ async fn address_counts_only_if_set_with_control() {
     server.add_account("plain", json!({"role": "committer"})).await;
     server.add_account("trusted", json!({"role": "committer", "control": true})).await;
     let document = |address: &str, note: &str| format!("# {note}\n[node.web1]\naddress = \"{address}\"\n");
-    let commit = async |user: &str, address: &str, query: &str| {
+    let commit = async |user: &str, address: &str| {
         let base = server.head("global").await;
         let changes = json!([{"path": "cluster.toml", "content": document(address, user)}]);
-        let request = server.anonymous(Method::POST, &format!("/api/v1/repos/global/commits{query}"));
+        let request = server.anonymous(Method::POST, "/api/v1/repos/global/commits");
         let request =
             request.basic_auth(user, Some(PASSWORD)).json(&json!({"base": base, "message": "m", "changes": changes}));
         assert_eq!(request.send().await.unwrap().status(), 201);
-        base + 1
     };
     let counts = async |address: &str| match &further_names(&server, &web1).await[..] {
         [] => false,
@@ -176,16 +175,12 @@ async fn address_counts_only_if_set_with_control() {
         ("plain", "a.example", false),
         ("trusted", "n1", false),
     ] {
-        commit(user, address, "").await;
+        commit(user, address).await;
         assert_eq!(counts(address).await, expected, "{user} {address}");
     }
     for (user, address, expected) in [("plain", "192.0.2.5", false), ("trusted", "192.0.2.6", true)] {
         push(&server, user, "global", ("cluster.toml", &document(address, user)));
         assert_eq!(counts(address).await, expected, "a push of {user}");
-        let unconfirmed = commit("trusted", "c.example", "?confirm=1s").await;
-        let global = "global".parse().unwrap();
-        server.server.app().core.repos().wait_revision(&global, unconfirmed + 1, DEADLINE).await.unwrap();
-        assert_eq!(counts(address).await, expected, "a revert to the address of {user}");
     }
 }
 

@@ -61,11 +61,12 @@ fn abort_takes_the_revision_that_it_names() {
     let node = node_with_ring("n1", "1h");
     let running = node.commit(&[("web", "second")]);
     node.wait_healthy(running);
+    ok(&mut eccfg(&node, &["rollout", "pause"]));
     let waiting = node.server.commit("default", "Waits", &[("default/motd", "one\n")]).unwrap().revision;
     let aborted = ok(&mut eccfg(&node, &["rollout", "abort", &waiting.to_string()]));
     assert!(aborted.contains(&format!("no node keeps r{waiting} of default")), "{aborted}");
     assert!(ok(&mut eccfg(&node, &["rollout", &waiting.to_string()])).contains("is stopped: aborted by admin"));
-    assert!(ok(&mut eccfg(&node, &["rollout", &running.to_string()])).contains("is running"));
+    assert!(ok(&mut eccfg(&node, &["rollout", &running.to_string()])).contains("is paused"));
     assert!(fails(&mut eccfg(&node, &["rollout", "abort", "2"])).contains("revert --commit"));
 }
 
@@ -74,11 +75,13 @@ fn rollout_names_the_changes_that_go_on() {
     let node = node_with_ring("n1", "1h");
     let first = node.commit(&[("web", "second")]);
     node.wait_healthy(first);
+    ok(&mut eccfg(&node, &["rollout", "pause"]));
     let commit = |path: &str| node.server.commit("default", "Waits", &[(path, "one\n")]).unwrap().revision;
     // Only a program that no service declares may read these, so they are tied by the working copies.
     let [second, third] = ["default/motd", "default/issue"].map(commit);
     let unused = commit("README");
     ok(&mut eccfg(&node, &["rollout", "promote"]));
+    ok(&mut eccfg(&node, &["rollout", "resume"]));
     shows(&node, &format!("brings r{second}, r{third}, r{unused}\n"));
     let aborted = ok(&mut eccfg(&node, &["rollout", "abort", &third.to_string()]));
     assert!(aborted.contains(&format!("no node keeps r{second} of default, r{third} of default")), "{aborted}");
@@ -127,6 +130,7 @@ fn skip_holds_names_what_is_in_the_way() {
     let node = node_with_ring("n1", "1h");
     let running = node.commit(&[("web", "second")]);
     node.wait_healthy(running);
+    ok(&mut eccfg(&node, &["rollout", "pause"]));
     let bad = node.server.commit("default", "Waits", &[("default/motd", "one\n")]).unwrap().revision;
     let revert = ["revert", "--commit", &bad.to_string(), "--skip-holds", "--wait", "--timeout", "1s"];
     let said = fails(&mut eccfg(&node, &revert));

@@ -24,8 +24,8 @@ canary() {
   put .rollout.toml "[[ring]]\nnodes = ['a']\nhold = '$1'" --wait
 }
 
-# holds PATH TEXT: a rollout of this file in its hold. It has been restarted, so further commits wait for it.
-holds() {
+# in_hold PATH TEXT: a rollout of this file in its hold. It has been restarted, so further commits wait for it.
+in_hold() {
   put "$1" "not $2" --wait
   put "$1" "$2" --wait
 }
@@ -175,7 +175,7 @@ killed_agent_finishes_a_partial_update() {
 stopped_rollout_pins_only_the_failed_service() {
   web_and_mail
   canary 1h
-  holds default/mail/conf two
+  in_hold default/mail/conf two
   # These two wait, and form the next rollout.
   put default/web/conf 'BAD and private'
   bad=$(revision)
@@ -247,7 +247,7 @@ service_that_fails_everywhere_tests_its_fix() {
   node b --managed
   fails put default/web/conf BAD --wait
   put .rollout.toml "[[ring]]\nnodes = ['a']\nhold = '1h'\ntimeout = '10s'" --wait
-  holds default/mail/conf two
+  in_hold default/mail/conf two
   # These two wait, and form the next rollout.
   put default/web/conf 'BAD again'
   put default/mail/more kept
@@ -261,7 +261,7 @@ canary_keeps_its_dependants_healthy() {
   web_and_mail "$(service app a)\nafter = ['web']\nhealth = ['sh', '-c', '! grep -q deadly $D/a/web/conf']\nhealth_interval = '50ms'"
   canary 1h
   eventually "eccfg service list --node a | grep ^app | has healthy"
-  holds default/mail/conf two
+  in_hold default/mail/conf two
   # These two wait, and form the next rollout.
   put default/web/conf deadly
   put default/mail/more kept
@@ -902,8 +902,9 @@ confirm_needs_a_node_that_runs_it() {
   web_and_mail
   fails put default/web/conf BAD --wait
   bad=$(revision)
-  fails put default/web/more risky --confirm 1h --wait | has 'has stopped: web stays at'
+  fails put default/web/more risky --confirm 1h --wait
   risky=$(revision)
+  pinned 'web stays at'
   fails eccfg confirm | has 'no commit waits for a confirmation'
 
   # The failure does not concern the commit of another service.
@@ -917,7 +918,7 @@ confirm_needs_a_node_that_runs_it() {
 wait_lasts_until_the_rollout_ends() {
   web_and_mail
   canary 1h
-  holds default/web/conf two
+  in_hold default/web/conf two
   # These two wait, and form the next rollout.
   put default/mail/conf two
   rotation=$(revision)
@@ -936,7 +937,7 @@ wait_lasts_until_the_rollout_ends() {
 bare_wait_names_a_pinned_commit() {
   web_and_mail
   canary 1h
-  holds default/web/conf two
+  in_hold default/web/conf two
   # These two wait, and form the next rollout.
   put default/mail/conf two
   rotation=$(revision)
@@ -1055,7 +1056,7 @@ variable_of_a_pinned_template_joins_the_stop() {
   put default/web/job.j2 '{{ vars.word }}' --wait
   canary 0s
   fails put default/web/job.j2 BAD --wait
-  fails put global/vars.toml "word = 'untested'" --wait | has 'has stopped: web stays at'
+  fails put global/vars.toml "word = 'untested'" --wait | has 'of global has stopped: web'
   cat {a,b}/web/job | xargs | has 'usual usual'
 }
 

@@ -4,7 +4,7 @@
 shared_rollout() {
   web_and_mail
   canary 1h
-  holds default/web/first one
+  in_hold default/web/first one
   # These two wait, and form the next rollout.
   put default/mail/conf rotated
   mail=$(revision)
@@ -99,7 +99,7 @@ later_override_does_not_test_a_commit() {
   put c/services.toml "$(service web c)"
   node c --managed
   canary 1h
-  holds default/mail/conf two
+  in_hold default/mail/conf two
   # These two wait, and form the next rollout.
   put default/web/conf BAD
   bad=$(revision)
@@ -114,7 +114,7 @@ later_override_does_not_test_a_commit() {
 rollout_holds() {
   web_and_mail
   canary 1h
-  holds default/mail/conf two
+  in_hold default/mail/conf two
 }
 
 queued_fix_of_the_overridden_file_counts() {

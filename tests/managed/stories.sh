@@ -239,7 +239,7 @@ ring_gets_an_affected_node_for_a_declaration() {
   put .rollout.toml "[[ring]]\nnodes = ['c']" --wait
   service="[service.app]\npaths = ['default/app/**']\n$(keys app a app | grep -v ^install)"
   fails put default/services.toml "$service\nverify = ['false']" --wait | has 'verify of app'
-  pinned 'app stays at'
+  pinned 'app, working copy stay at'
   # One of the two has joined the ring, and the other has never seen the service.
   test "$(grep -l app a/steps b/steps | wc -l)" = 1
 }

@@ -156,7 +156,9 @@ commit_that_no_node_uses_has_no_hold() {
   put README.md 'Who is on call'
   put global/cluster.toml "$(sed "s/^\[node.a\].*/&\nlabels = ['ssd']/" a/conf/global/cluster.toml)"
   eccfg wait --all-rings
-  # A program that no service declares may read it.
+  # On a node that is not managed, a program that no service declares may read it.
+  node c
+  put .rollout.toml "[[ring]]\nnodes = ['c']\nhold = '1h'" --wait
   put default/undeclared one --wait
   eventually "fails eccfg wait --all-rings --timeout 1s | has 'the end of a hold'"
 }
@@ -171,8 +173,8 @@ revert_of_a_revert_is_checked() {
   revert "$(revision)"
   clone
   git -C clone revert --no-edit HEAD
-  git -C clone push -o wait 2>&1 | tee said | has 'check of web failed'
-  has 'commit a fix' < said
+  git -C clone push -o wait 2>&1 | has 'check of web failed'
+  pinned 'commit a fix'
   curl --silent --fail --cacert "$ECCFG_CA" --user "admin:$(cat n1/data/admin-password)" \
     "https://$LISTEN/api/v1/repos/default/reverts" | fails grep "$(git -C clone rev-parse HEAD)\",\"replaced"
 }

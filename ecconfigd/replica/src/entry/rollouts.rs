@@ -133,6 +133,11 @@ pub struct Rollout {
 }
 
 impl Rollout {
+    /// Whether it is in its first ring, and no operator has decided about that ring.
+    pub fn is_open_to_change(&self) -> bool {
+        self.newest() == 0 && self.paused_by.is_none() && !self.rings[0].is_promoted
+    }
+
     /// The index of a node's ring.
     pub fn ring_of(&self, node: &NodeName) -> usize {
         self.rings.iter().position(|ring| ring.nodes.contains(node)).unwrap_or(self.rings.len() - 1)

@@ -45,5 +45,5 @@ pub(crate) use observation::observe;
 pub(crate) use operator::{Aborted, abort, pause, promote, resume, retry, skip_holds};
 pub(crate) use pools::has_fetched_change;
 pub(crate) use status::{Figures, stages, stops};
-pub(crate) use step::{Work, adopt, begin_policy, is_about_to_begin, is_due, needs_nodes, next};
+pub(crate) use step::{Work, adopt, begin_policy, is_about_to_begin, is_about_to_compare, is_due, needs_nodes, next};
 pub(crate) use timers::{assignment, stable_assignment};

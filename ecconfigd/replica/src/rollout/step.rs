@@ -51,6 +51,13 @@ pub(crate) fn is_about_to_begin(view: &View, name: &RepoName) -> bool {
     has_work && record.running.is_none() && view.frozen(name).is_empty()
 }
 
+/// Whether the leader has yet to find out if the newest commits restart the running rollout.
+pub(crate) fn is_about_to_compare(view: &View, name: &RepoName) -> bool {
+    let Some(record) = view.rollouts.get(name) else { return false };
+    let is_behind = record.running.as_ref().is_some_and(|rollout| rollout.compared != view.target_heads(name));
+    is_behind && !is_returning(record) && view.frozen(name).is_empty()
+}
+
 fn is_returning(record: &RolloutsRecord) -> bool {
     record.stops.iter().any(|stop| stop.returning.is_some())
 }
@@ -184,8 +191,7 @@ impl Subcluster<'_> {
             return Ok(());
         }
 
-        let may_borrow = rollout.newest() == 0 && rollout.paused_by.is_none() && !rollout.rings[0].is_promoted;
-        if may_borrow && proof::replace_unable(&mut rollout, observed, &nodes, || self.importance())? {
+        if rollout.is_open_to_change() && proof::replace_unable(&mut rollout, observed, &nodes, || self.importance())? {
             rollout.begin_ring(self.clock_ms);
         } else {
             match assessment {
@@ -209,7 +215,7 @@ impl Subcluster<'_> {
         let Some(rollout) = self.record.running.as_ref().filter(|rollout| rollout.compared != heads) else {
             return Ok(());
         };
-        let may_restart = rollout.newest() == 0 && !rollout.is_restart && rollout.paused_by.is_none();
+        let may_restart = rollout.is_open_to_change() && !rollout.is_restart;
         // No rollout begins while nodes roll back.
         let is_postponed = may_restart && is_returning(&self.record);
         if may_restart && !is_postponed {

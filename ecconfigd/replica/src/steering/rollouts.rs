@@ -23,6 +23,7 @@ use crate::state::{State, View};
 
 /// How long an operator's command waits for the rollout of a commit that was just made.
 const BEGIN_TIMEOUT: Duration = super::baselines::ANSWER_TIMEOUT.saturating_add(Duration::from_secs(3));
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often an operator's command is tried while something else changes the same records.
 const ATTEMPTS: usize = 20;
 
@@ -83,14 +84,23 @@ impl Rollouts<'_> {
     /// Waits briefly until the leader has begun the rollouts of a repository that are due, so that a command finds them.
     async fn await_beginning(self, repo: &RepoName) -> Result<()> {
         self.core.catch_up().await?;
+        self.await_leader(repo, rollout::is_about_to_begin, BEGIN_TIMEOUT).await;
+        Ok(())
+    }
+
+    /// Waits briefly until it is known whether the newest commits of a repository are queued.
+    pub async fn await_queue(self, repo: &RepoName) {
+        self.await_leader(repo, rollout::is_about_to_compare, QUEUE_TIMEOUT).await;
+    }
+
+    async fn await_leader(self, repo: &RepoName, has_work: fn(&View, &RepoName) -> bool, timeout: Duration) {
         let mut batches = self.core.applied_batches();
-        let begun = batches.wait_for(|_| {
+        let done = batches.wait_for(|_| {
             let view = self.core.view();
             let mut own = view.rollouts.keys().filter(|name| repo.is_global() || *name == repo);
-            !own.any(|name| rollout::is_about_to_begin(&view, name))
+            !own.any(|name| has_work(&view, name))
         });
-        drop(self.core.timing().within(BEGIN_TIMEOUT, begun).await);
-        Ok(())
+        drop(self.core.timing().within(timeout, done).await);
     }
 
     /// Pins a revision, or what the user `by` means without one. `None` if there is nothing to abort.

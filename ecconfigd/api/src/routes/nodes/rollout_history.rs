@@ -49,6 +49,7 @@ async fn list(
 ) -> Result<Json<Vec<RolloutSummary>>, ApiError> {
     authorize_following(&caller, &repo)?;
     let newest = app.core.repos().get_or_catch_up(&repo).await?.head.revision;
+    app.core.rollouts().await_queue(&repo).await;
     let revisions = range.after.unwrap_or(0).saturating_add(1)..=range.upto.unwrap_or(newest).min(newest);
     // A reason quotes the output of a node, which may quote any file.
     let sees_reasons =

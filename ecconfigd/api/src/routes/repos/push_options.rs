@@ -95,6 +95,7 @@ fn decision(rollout: &Rollout) -> Option<String> {
 
 /// Says whose commits a pushed revision waits for. A failure only costs the notes.
 async fn queue_notes(app: &App, caller: &Caller, repo: &RepoName, revision: u64) -> Vec<String> {
+    app.core.rollouts().await_queue(repo).await;
     let core = app.core.clone();
     let name = repo.clone();
     let stages = app.blocking(move || Ok(core.rollouts().stages(&name, revision)?)).await.unwrap_or_default();
