@@ -66,7 +66,10 @@ fn firewall_that_separates_the_servers_is_undone() {
     SERVERS.iter().for_each(|name| drop(machines.run(name, "systemctl reload nftables; nft list ruleset | grep drop")));
     machines.reboot(&["n3"]);
     SERVERS.iter().for_each(|name| machines.wait(name, IS_OPEN));
-    machines.wait("n1", "eccfg log --repo default --limit 1 | grep 'Revert revision' && eccfg wait --timeout 5s");
+    machines.wait("n1", "eccfg rollout | grep 'nftables stays at'");
+    machines
+        .run("n1", "eccfg revert --commit $(eccfg log --repo default --limit 1 | grep -o '^r[0-9]*') --repo default");
+    machines.wait("n1", "eccfg wait --timeout 5s");
 
     // The machines' directories are in the lower layer of an overlayfs, which cannot exchange them.
     let whole = "name = \"site\"\\ninstall = [{ from = \"site\", to = \"/etc/nginx\", whole = true }]";

@@ -207,6 +207,8 @@ const CONFIRM: &str = "/api/v1/repos/default/confirm";
 
 /// The administrator changes a file, and the cluster pins that unless it is confirmed.
 async fn commit_until_confirmed(server: &TestServer, file: &str, text: &str) {
+    // No node reports, and a queued commit cannot be confirmed.
+    while server.post("/api/v1/repos/default/rollout", &json!({"action": "promote"})).await.status().is_success() {}
     let changes = json!([{"path": file, "content": format!("[Unit]\n# {text}\n")}]);
     let body = json!({"base": server.head("default").await, "message": "test", "changes": changes});
     assert_eq!(server.post("/api/v1/repos/default/commits?confirm=10m", &body).await.status(), 201, "{file}");
@@ -221,7 +223,8 @@ async fn check_confirming(server: &TestServer, rows: &[Row], file: &str, index: 
             commit_until_confirmed(server, file, &format!("{name} confirms")).await;
         }
         let caller = Caller { server, row };
-        let answer = caller.request(Method::POST, CONFIRM).json(&json!({})).send().await.unwrap();
+        let named = json!({"revision": server.head("default").await});
+        let answer = caller.request(Method::POST, CONFIRM).json(&named).send().await.unwrap();
         let (status, text) = (answer.status().as_u16(), answer.text().await.unwrap());
         assert_eq!(status, if permission == b'w' { 200 } else { 403 }, "{name} confirms {file}: {text}");
         assert!(permission != b'-' || !text.contains(file), "{name} has not named {file}: {text}");
@@ -273,7 +276,8 @@ async fn check_console(caller: &Caller<'_>) {
     let page = browser.get(server.url("/rollouts")).header("accept", "text/html").header("cookie", &cookie).send();
     let page = page.await.unwrap().text().await.unwrap();
     assert_eq!(page.contains("Confirm the commit"), may, "{name}: {page}");
-    let fields = [("csrf", csrf), ("step", "confirm")];
+    let revision = server.head("default").await.to_string();
+    let fields = [("csrf", csrf), ("step", "confirm"), ("revision", &revision)];
     let answer = post("/rollouts/default", &fields).header("cookie", &cookie).send().await.unwrap();
     assert_eq!(answer.status(), if may { 303 } else { 403 }, "{name} confirms in the console");
     if !may {

@@ -116,7 +116,6 @@ async fn alerts_arrive_at_least_once() {
     .expect("the alert is marked");
     assert!(receiver.is_quiet());
 
-    // The next rollout may begin at once, and hide this one.
     receiver.refuse("rollout_stopped");
     server.commit("default", &[(".rollout.toml", "[[ring]]\nnodes = [\"web1\"]\nhold = \"1h\"\n")]).await;
     let changed = server.commit("default", &[("default/a", "1")]).await;
@@ -128,9 +127,13 @@ async fn alerts_arrive_at_least_once() {
     })
     .await
     .expect("a rollout begins");
-    let stopped: Value = serde_json::from_str(&receiver.next().await.body).unwrap();
+    let mut stopped: Value = serde_json::from_str(&receiver.next().await.body).unwrap();
     assert_eq!(stopped["type"], "rollout_stopped");
-    let message = format!("the rollout of r{changed} of default in default has stopped: aborted by admin");
+    assert_eq!(stopped["data"].as_object_mut().unwrap().remove("finding").unwrap()["code"], "rollout-stopped");
+    let message = format!(
+        "the rollout of r{changed} of default in default has stopped: aborted by admin; working copy stays at r2 on all \
+         nodes, without r{changed} of default by admin"
+    );
     assert_eq!(stopped["data"], json!({"cluster": "test", "subject": "default", "message": message}));
     // It is refused again and again, and others do not wait for it.
     let report = json!({"program": "agent", "serial": 4, "state": "failed"});

@@ -115,9 +115,8 @@ impl World {
         // In memory a thousand updates need not wait for a disk.
         let dir = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
         let mut leader = Leader::new(&dir.path().join("server"), &[repo(1), repo(0)]).unwrap();
-        // `partial` has no effect.
-        let policy = if seed % 2 == 1 { POLICY } else { "partial = false\n" };
-        let mut first = vec![change(".rollout.toml", Some(policy)), change(SECRET, Some(&reference(&version(0))))];
+        let mut first = vec![change(SECRET, Some(&reference(&version(0))))];
+        first.extend((seed % 2 == 1).then(|| change(".rollout.toml", Some(POLICY))));
         first.extend(SERVICES.map(|service| change(&format!("default/{service}/base"), Some("base"))));
         first.push(change("default/b/pw.j2", Some("{{ secret('pw') }}")));
         first.push(change("default/block.j2", Some(BLOCK)));
