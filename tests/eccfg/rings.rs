@@ -52,7 +52,10 @@ fn service_that_fails_during_the_hold_stops_the_rollout() {
     node.wait_healthy(revision);
     // What the service's `verify` reads.
     node.write(&conf_path("web"), "bad-verify");
-    shows(&node, &format!("Revision {revision} of default is stopped: ring canary: n1: health of web failed"));
+    shows(
+        &node,
+        &format!("Revision {revision} of default is stopped: ring canary: n1: during the hold, verify of web failed"),
+    );
     eventually("the former file", || (node.content("web") == "first").then_some(()));
 }
 

@@ -51,10 +51,12 @@ const CORRECTED: [&str; 1] = [".vips[0].state"];
 const REMOVED: [&str; 1] = [".to_come"];
 
 /// The upgrade ends a rollout that all affected nodes have, as those in the data are. These commands then differ exactly so.
-const ENDED_ROLLOUTS: [(&str, &str); 6] = [
+const ENDED_ROLLOUTS: [(&str, &str); 7] = [
     ("eccfg rollout --repo default --json", r#".state was "running", and is "done""#),
     ("eccfg rollout --repo north --json", r#".state was "running", and is "done""#),
     ("eccfg rollout --repo shops --json", r#".state was "paused", and is "done""#),
+    // It has never had an agent.
+    ("api https://127.0.0.1:2027/api/v1/nodes/web1", ".target.repos.default.revision was 9, and is 10"),
     ("eccfg rollout abort --repo north", "the exit status was 0, and is 3"),
     ("eccfg rollout resume --repo shops", "the exit status was 0, and is 3"),
     (

@@ -60,11 +60,8 @@ impl Subcluster<'_> {
         first.extend(replaced.iter().flat_map(|earlier| earlier.rings[0].nodes.iter().cloned()));
         let traits = trees::traits(self.view, self.name, &self.stable)?;
         rollout.rings = plan::rings(policy, &traits, &rollout, &first);
-        // An agent that names no service keeps a working copy for programs whose files nobody knows.
-        let is_unknown = |node: &&NodeName| observed.nodes.contains_key(*node) && !rollout.known.contains(*node);
-        let unknown: BTreeSet<NodeName> = traits.keys().filter(is_unknown).cloned().collect();
         let last = rollout.rings.len() - 1;
-        let unplaced = &unknown - &rollout.subjects().nodes();
+        let unplaced = &self.nodes_without_services(observed) - &rollout.subjects().nodes();
         plan::move_to(&mut rollout.rings, last, &unplaced);
         proof::fill_first_ring(&mut rollout, observed, &self.importance()?);
         self.record.running = Some(rollout);

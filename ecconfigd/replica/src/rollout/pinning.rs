@@ -160,6 +160,13 @@ impl Subcluster<'_> {
         names.filter(|name| self.view.declarations.contains_key(*name)).cloned().collect()
     }
 
+    /// Returns the nodes whose agents name no service. Their programs may read any file of the working copy.
+    pub(super) fn nodes_without_services(&self, observed: &Observed) -> BTreeSet<NodeName> {
+        let names = self.nodes().into_iter().map(|node| &node.name);
+        let with_agent: BTreeSet<NodeName> = names.filter(|name| observed.nodes.contains_key(*name)).cloned().collect();
+        &with_agent - &self.known_nodes()
+    }
+
     /// Records which suspects of an ended stop the nodes get only in a corrected form.
     fn note_replacements(&mut self, stop: &Stop) -> Result<()> {
         for (repo, revision) in &stop.suspects {

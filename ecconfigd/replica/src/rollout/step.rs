@@ -32,14 +32,15 @@ pub(crate) enum Work {
 /// Whether there may be something to do, from the view alone.
 pub(crate) fn is_due(view: &View) -> bool {
     let has_work = |(name, record): (&RepoName, &std::sync::Arc<RolloutsRecord>)| {
-        record.inherited.is_some() || !record.unconfirmed.is_empty() || has_newcomer(view, name, record)
+        !record.unconfirmed.is_empty() || has_newcomer(view, name, record)
     };
     needs_nodes(view) || view.rollouts.iter().any(has_work)
 }
 
 /// Whether it depends on what the nodes report.
 pub(crate) fn needs_nodes(view: &View) -> bool {
-    let is_busy = |record: &RolloutsRecord| record.running.is_some() || is_returning(record);
+    let is_busy =
+        |record: &RolloutsRecord| record.running.is_some() || record.inherited.is_some() || is_returning(record);
     view.rollouts.iter().any(|(name, record)| is_busy(record) || is_about_to_begin(view, name))
 }
 
@@ -110,7 +111,7 @@ impl Subcluster<'_> {
     /// Takes the first step that changes something. Returns the nodes to probe, if a rollout needs that before it begins.
     fn step(&mut self, observed: &Observed, may_keep: MayKeep<'_>) -> Result<Option<Vec<NodeName>>> {
         if self.record.inherited.is_some() {
-            self.pin_inherited()?;
+            self.pin_inherited(observed)?;
             return Ok(None);
         }
         self.follow_returns(observed);

@@ -5,7 +5,10 @@
 
 use std::collections::BTreeMap;
 
+use ec_wire::changes::WORKING_COPY;
+
 use super::changes::take_tied;
+use super::observation::Observed;
 use super::pinning::hold;
 use super::subcluster::{Subcluster, revision_in};
 use crate::entry::{Cause, Head, Heads, Lead, NodeName, Revisions, Stop, Subjects};
@@ -13,7 +16,7 @@ use crate::error::Result;
 
 impl Subcluster<'_> {
     /// Blocks.
-    pub(super) fn pin_inherited(&mut self) -> Result<()> {
+    pub(super) fn pin_inherited(&mut self, observed: &Observed) -> Result<()> {
         let leads = self.record.inherited.take().unwrap_or_default();
         let heads = self.heads();
         let known = self.known_nodes();
@@ -26,6 +29,10 @@ impl Subcluster<'_> {
 
         let mut changes = self.changes(&self.stable, &heads)?;
         self.add_members(&mut changes, &heads)?;
+        let readers = self.nodes_without_services(observed);
+        for change in &mut changes {
+            change.subjects.extend(readers.iter().map(|node| (WORKING_COPY, node)));
+        }
         let revisions: Revisions = changes.iter().flat_map(|change| change.revisions.clone()).collect();
         let mut spread = revisions.clone();
         spread.retain(|(repo, revision)| leads.values().any(|lead| revision_in(&lead.heads, repo) >= *revision));

@@ -221,7 +221,7 @@ fn put(path: &str, text: &str) -> TreeChange {
     TreeChange::Put { path: RepoPath::new(path).unwrap(), mode: None, content: Content::Bytes(text.to_owned().into()) }
 }
 
-fn blank_report(target: &Target) -> Report {
+pub(super) fn blank_report(target: &Target) -> Report {
     let progress = json!({
         "program": "agent", "version": version::of_program(), "serial": target.serial, "repos": target.unpinned(),
         "state": "healthy",

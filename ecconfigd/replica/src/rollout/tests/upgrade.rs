@@ -2,7 +2,7 @@
 
 use ec_wire::RolloutStage;
 
-use super::cluster::{Cluster, default, name};
+use super::cluster::{Cluster, blank_report, default, name};
 use crate::entry::before_pins::{
     ConfirmationRecord, CorrectionRecord, Phase, RevertRecord, RevertsRecord, RingRecord, Rollout, RolloutRecord,
 };
@@ -76,6 +76,19 @@ fn owed_revert_becomes_a_stop() {
     raise(&mut cluster);
     cluster.settle();
     assert_eq!((cluster.stage(bad), cluster.have_tried("bad")), (RolloutStage::Stopped, Vec::new()));
+}
+
+#[test]
+fn agent_without_services_keeps_its_working_copy() {
+    let mut cluster = Cluster::at_version(6, 1, "");
+    cluster.leader.enrol(name(1), default()).unwrap();
+    let mut report = blank_report(&cluster.target(1));
+    report.declarations.services.clear();
+    cluster.leader.report(&name(1), &report).unwrap();
+    set_rollout(&mut cluster, 0, None);
+    cluster.store("alice", &[("web", "queued")], "Change", None);
+    raise(&mut cluster);
+    assert_eq!(cluster.target(1).repos["default"].revision, 1);
 }
 
 #[test]
