@@ -24,6 +24,9 @@ use crate::state::{State, View};
 /// How long an operator's command waits for the rollout of a commit that was just made.
 const BEGIN_TIMEOUT: Duration = super::baselines::ANSWER_TIMEOUT.saturating_add(Duration::from_secs(3));
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Returns the operations of an operator's command for a repository. Its last argument names the operator.
+type Command = fn(&State, &View, &RepoName, &str) -> Vec<Op>;
 /// How often an operator's command is tried while something else changes the same records.
 const ATTEMPTS: usize = 20;
 
@@ -62,7 +65,7 @@ impl Rollouts<'_> {
 
     /// Executes an operator's command. False if there was no rollout that it could apply to.
     pub async fn command(self, actor: &Actor, repo: &RepoName, action: RolloutAction, by: &str) -> Result<bool> {
-        let (recorded, change): (_, fn(&State, &View, &RepoName, &str) -> Vec<Op>) = match action {
+        let (recorded, change): (_, Command) = match action {
             RolloutAction::Pause => ("rollout.pause", rollout::pause),
             RolloutAction::Resume => ("rollout.resume", |state, view, repo, _| rollout::resume(state, view, repo)),
             RolloutAction::Promote => ("rollout.promote", |state, view, repo, _| rollout::promote(state, view, repo)),
