@@ -18,7 +18,9 @@ impl Machine {
                  ecconfigd init --data /var/lib/eccluster/ecconfigd --node n1 --listen 0.0.0.0:2027\n\
                  cat > /etc/eccluster/agent.toml <<'END'\n{agent_toml}\nEND\n\
                  systemctl enable --now ecconfigd eccfg-agent\n\
-                 eccfg bootstrap --clustername default --wc ~/conf"
+                 eccfg bootstrap --clustername default --wc ~/conf\n\
+                 printf '{}' > ~/conf/.rollout.toml; eccfg commit --wc ~/conf --add-all -m 'Pin nothing' --wait",
+                lab::node::TOLERANT_RING
             ),
         );
         Machine(machines)

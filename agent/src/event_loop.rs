@@ -280,6 +280,7 @@ impl EventLoop {
 
     async fn wake(&mut self, wait: Duration) -> Wake {
         let verification = self.next_verification();
+        let is_watched = self.targets.borrow().as_ref().is_some_and(|newest| newest.timers.hold_ms.is_some());
         let mut outbox = self.reporter.subscribe();
         let failing = self.failing.clone();
         let health = async move { outbox.wait_for(|outbox| outbox.states.failing() != failing).await.map(drop) };
@@ -298,7 +299,7 @@ impl EventLoop {
             Some(inspection) = self.inspections.recv() => Wake::Inspect(inspection),
             Some(request) = self.runs.recv() => Wake::Run(Box::new(request)),
             Ok(()) = self.cluster.cut_off.changed() => Wake::CutOff,
-            Ok(()) = health, if verification.is_some() => Wake::Health,
+            Ok(()) = health, if is_watched => Wake::Health,
             () = tokio::time::sleep(verification.unwrap_or_default()), if verification.is_some() => Wake::Verify,
             () = tokio::time::sleep(wait) => Wake::Timer,
         }

@@ -44,12 +44,12 @@ pub fn by_repo<T>(subcluster: &str, values: &BTreeMap<String, T>, show: impl Fn(
 pub fn summary(node: &NodeInfo) -> Option<String> {
     let report = node.reports.iter().find(|report| report.program == "agent");
     let state = node.health.filter(|health| report.is_some() || *health == NodeHealth::Pending)?;
-    let at = report.filter(|_| state == NodeHealth::Healthy).map(|report| revisions(&node.subcluster, &report.repos));
+    let at = report.filter(|_| state.has_accepted()).map(|report| revisions(&node.subcluster, &report.repos));
     let at = at.map(|at| format!(" at {at}")).unwrap_or_default();
     let edited =
         if node.edited.is_empty() { String::new() } else { format!("; edited by hand: {}", node.edited.join(", ")) };
     let state = match state {
-        NodeHealth::Healthy => state.word(node.degraded),
+        NodeHealth::Healthy | NodeHealth::Degraded => state.to_string(),
         _ => with_reason(state, node.failure.as_ref(), node.reason.as_deref(), node.heard),
     };
     Some(format!("{state}{at}{edited}"))

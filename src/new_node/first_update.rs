@@ -155,7 +155,10 @@ fn stored_report(info: &NodeInfo) -> Option<&NodeReport> {
 
 fn has_result(info: &NodeInfo, status: &AgentStatus) -> bool {
     let Some((stored, local)) = stored_report(info).zip(status.report.as_ref()) else { return false };
-    let is_final = matches!(info.health, Some(NodeHealth::Healthy | NodeHealth::Failed | NodeHealth::Manual));
+    let is_final = matches!(
+        info.health,
+        Some(NodeHealth::Healthy | NodeHealth::Degraded | NodeHealth::Failed | NodeHealth::Manual)
+    );
     is_final && stored.serial == local.serial && stored.state == local.state
 }
 

@@ -48,7 +48,7 @@ impl Tour {
 Step 1 of 3: commit a change. Every node reloads its web service.
 
   sed -i 's/^message.*/message = "Hello"/' {FIRST_PAGE}
-  eccfg commit -m 'Say hello' --wait
+  eccfg commit -m 'Say hello'
   curl -s http://{web}/ | grep Hello
 "#
             )),
@@ -57,7 +57,7 @@ Step 1 of 3: commit a change. Every node reloads its web service.
 Step 2 of 3: commit a mistake. The nodes refuse it, and keep the working page.
 
   echo 'colour = "red"' >> {FIRST_PAGE}
-  eccfg commit -m 'Misspell a key' --wait
+  eccfg commit -m 'Misspell a key'
   curl -s http://{web}/ | grep Hello
 "#
             )),
@@ -65,7 +65,7 @@ Step 2 of 3: commit a mistake. The nodes refuse it, and keep the working page.
                 "
 Step 3 of 3: revert the mistake. All nodes are healthy again.
 
-  eccfg revert --commit r{revision} --wait
+  eccfg revert --commit r{revision}
 "
             )),
             4 => Some("\nThat was the tour. For real machines, follow the quickstart in the manual.\n".to_owned()),

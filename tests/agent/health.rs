@@ -57,14 +57,14 @@ fn failing_service_degrades_its_node_quietly() {
     assert!(!wait_for_service(&node, "app", ServiceHealth::Healthy).degraded);
     fs::write(node.dir.join("dead"), "").unwrap();
     let info = wait_for_service(&node, "app", ServiceHealth::Failing);
-    assert_eq!((info.health, info.degraded), (Some(NodeHealth::Healthy), true));
+    assert_eq!((info.health, info.degraded), (Some(NodeHealth::Degraded), true));
     assert_eq!(node.control("status")["health"]["app"]["state"], "failing");
     let list = ok(eccfg(&node).args(["node", "list"]));
     assert!(
         list.contains("agent degraded") && list.contains("n1  services: app is failing: health failed: DOWN … probe"),
         "{list}"
     );
-    assert!(said(eccfg(&node).arg("wait")).contains("warning: n1: app is failing"));
+    assert!(fails(eccfg(&node).arg("wait")).contains("warning: n1: app is failing"));
 
     let (reports, probes) = (node.server.node("n1").reports, lines(&node.dir.join("probes")));
     eventually("more probes", || (lines(&node.dir.join("probes")) > probes + 20).then_some(()));

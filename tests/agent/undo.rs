@@ -217,7 +217,7 @@ fn pushes_wait_and_are_taken_back() {
     let push = |option: &str| {
         let output = server.git(&clone).args(["push", "-o", option]).output().unwrap();
         let said = String::from_utf8_lossy(&output.stderr).into_owned();
-        assert!(output.status.success(), "{said}");
+        assert_eq!(output.status.success(), !said.contains("failed: verify"), "{said}");
         said
     };
     let commit = |name: &str, text: &str| {
@@ -236,6 +236,7 @@ fn pushes_wait_and_are_taken_back() {
     commit("a.conf", "bad-verify\n");
     let said = push("wait");
     assert!(said.contains("n1  failed: verify of app failed") && said.contains("not healthy on 1 of 1"), "{said}");
+    assert!(said.contains("the push itself is stored"), "{said}");
     commit("a.conf", "three\n");
     push("wait");
     commit("a.conf", "unconfirmed\n");

@@ -61,7 +61,7 @@ begin_rollout_of_two() {
   eccfg revert --commit "$(eccfg log --repo default --limit 1 | sed -n 's/^\(r[0-9]*\) .*/\1/p')" --repo default
   eccfg wait --all-rings
   put default/web/first 'Go first' <<<1
-  eccfg wait
+  eccfg wait --first-ring
   eccfg rollout pause
   put default/web/risky 'Take a risk' -o confirm=1h <<<2
   put default/web/plain 'Follow it' <<<3

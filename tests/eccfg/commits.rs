@@ -59,7 +59,7 @@ fn edits_of_both_repositories_are_one_commit() {
     session.run("a/default/nginx", &["status"]);
     session.run("a/default/nginx", &["diff"]);
     session.run("a/default/nginx", &["diff", "../../global"]);
-    session.run("a/default/nginx", &["commit", "-m", "tracked files only"]);
+    session.run("a/default/nginx", &["commit", "-m", "half of the change"]);
     session.run("a", &["commit", "--add-all", "-m", "both repositories\n\nwith a reason"]);
     session.run("a", &["commit", "--add-all", "--delete-all", "-m", "again"]);
     session.run("a", &["status"]);

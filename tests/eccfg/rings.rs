@@ -102,7 +102,7 @@ fn aborted_commit_waits_for_a_retry() {
     assert_eq!(node.content("web"), "first");
     assert!(fails(&mut eccfg(&node, &["rollout", "retry", "mail"])).contains("mail is not pinned in default"));
     ok(&mut eccfg(&node, &["rollout", "retry", "web"]));
-    ok(&mut eccfg(&node, &["wait"]));
+    ok(&mut eccfg(&node, &["wait", "--first-ring"]));
     assert_eq!(node.content("web"), "third");
 }
 

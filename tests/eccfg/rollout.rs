@@ -106,7 +106,7 @@ fn bad_nginx_configuration_stops_in_the_first_ring() {
     world.eccfg(&["revert", "--commit", "3", "--repo", "default"]);
     world.eccfg(&["wait", "4", "--all-rings"]);
 
-    let good = world.commit(&[("default/motd", "one\n")], &["--wait"]);
+    let good = world.commit(&[("default/motd", "one\n")], &["--first-ring"]);
     assert!(good.status.success(), "{}", text(&good));
     assert!(text(&good).contains("still to come in default: others (3 nodes)"), "{}", text(&good));
     let bar = "canary  [####################]  1 of 1 healthy\n  others  [....................]  3 to come\n";

@@ -154,7 +154,8 @@ impl<'a> Session<'a> {
         let environment = eccfg::Environment::empty(self.dir().join(below))
             .with("ECCFG_SERVER", self.server.url())
             .with("ECCFG_CA", self.server.ca())
-            .with("ECCFG_NODE", "n1");
+            .with("ECCFG_NODE", "n1")
+            .with("ECCFG_WAIT", "no");
         self.run_on_terminal_in(environment, below, args, answers)
     }
 

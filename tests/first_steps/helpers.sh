@@ -74,6 +74,8 @@ only_reads() {
 # Runs the command on descriptor 3 in this shell, and compares what it prints with the lines on descriptor 4.
 # The command has to succeed, or to fail if it ends with the comment "# fails".
 shown() {
+  # Commands wait for their commits, as they do for the reader.
+  local -x ECCFG_WAIT=
   local command output files failed must_fail=no end=$((SECONDS + 180))
   command=$(cat <&3)
   output=$(cut -c 4- <&4)

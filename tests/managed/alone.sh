@@ -26,8 +26,8 @@ canary() {
 
 # in_hold PATH TEXT: a rollout of this file in its hold. It has been restarted, so further commits wait for it.
 in_hold() {
-  put "$1" "not $2" --wait
-  put "$1" "$2" --wait
+  put "$1" "not $2" --first-ring
+  put "$1" "$2" --first-ring
 }
 
 # pinned TEXT: waits for a stop with these words.
@@ -35,6 +35,7 @@ pinned() { eventually "eccfg rollout | sed -n '/^Pinned in/,\$p' | has '$1'"; }
 
 failed_service_holds_back_only_its_ties() {
   web_and_mail "$(service app a)\nafter = ['web']"
+  tolerate_failures
   fails put default/web/conf BAD --wait | has 'verify of web failed'
   bad=$(revision)
   reloaded a web web
@@ -81,6 +82,7 @@ console_agrees_with_the_commands() {
 
 console_preview_names_what_a_correction_lets_in() {
   web_and_mail "$(service app a)\nafter = ['web']"
+  tolerate_failures
   fails put default/web/conf BAD --wait
   bad=$(revision)
   fails put default/app/conf two --wait
@@ -184,7 +186,7 @@ stopped_rollout_pins_only_the_failed_service() {
   pinned "web stays at r$((${bad#r} - 1)) on all nodes"
   eventually 'has kept < a/mail/more'
   has one < a/web/conf
-  fails eccfg wait "$bad" | has "commit a fix, or run \`eccfg revert --commit $bad\`"
+  fails eccfg wait "$bad" --first-ring | has "commit a fix, or run \`eccfg revert --commit $bad\`"
   pinned "It holds back $bad of default by admin"
   eventually 'examine; has rollout-stopped < findings'
   has 'verify of web failed' < findings
@@ -192,7 +194,7 @@ stopped_rollout_pins_only_the_failed_service() {
 
   eventually "eccfg rollout | has '1 of 1 healthy'"
   eccfg rollout promote
-  put default/web/conf mended --wait --skip-holds
+  put default/web/conf mended --first-ring --skip-holds
   eccfg wait --all-rings
   cat b/{web/conf,mail/more} | xargs | has 'mended kept'
   eccfg rollout "$bad" | has 'is replaced'
@@ -359,7 +361,7 @@ failure_before_an_update_pins_nothing() {
   touch dead
   put default/mail/conf two
   eventually 'has two < b/mail/conf'
-  eventually "eccfg rollout | has 'is done'"
+  eventually "eccfg rollout | has 'is not healthy on 1 of its nodes'"
   eccfg service list --node a | grep ^mail | has failing
   has two < a/mail/conf
 }
@@ -600,7 +602,7 @@ repair_during_a_hold_pins_nothing() {
 
 outage_during_a_rollout_counts() {
   mail_needs_a_database 200ms 1h
-  put default/mail/conf two --wait
+  put default/mail/conf two --first-ring
   touch b/dead
   mail_is b failing
   eccfg rollout promote
@@ -869,7 +871,7 @@ ring_borrows_beside_an_outage_from_its_wait() {
   put b/services.toml "$(service web b)\n$(service mail b)\nafter = ['web']" --wait
   fails put b/web/conf BAD --wait
   put .rollout.toml "[[ring]]\nnodes = ['a']\nhold = '1h'\n[[ring]]\nnodes = ['b', 'c']" --wait
-  put default/mail/conf two --wait
+  put default/mail/conf two --first-ring
   touch c/ill
   mail_is c failing
   eccfg rollout promote
@@ -910,7 +912,7 @@ confirm_needs_a_node_that_runs_it() {
   # The failure does not concern the commit of another service.
   put default/mail/conf two --confirm 1h --wait
   eccfg confirm "$(revision)"
-  revert "$bad"
+  fails revert "$bad" | has "keeps $risky of default"
   has risky < a/web/more
   eccfg confirm | has "Confirmed revision ${risky#r}"
 }
@@ -945,7 +947,7 @@ bare_wait_names_a_pinned_commit() {
   eccfg rollout promote
   eccfg wait --all-rings > said 2>&1 &
   job=$!
-  eventually "has 'a  healthy' < said"
+  eventually "has 'waiting for the rollout' < said"
   eccfg rollout abort "$rotation"
   eventually 'eccfg rollout promote; test -e b/web/more'
   fails wait $job
@@ -1063,12 +1065,12 @@ variable_of_a_pinned_template_joins_the_stop() {
 node_that_gains_a_pinned_service_gets_no_aborted_change() {
   web_and_mail
   canary 1h
-  put default/web/conf harmful --wait
+  put default/web/conf harmful --first-ring
   eccfg rollout abort
   node c --managed
-  put c/services.toml "$(service mail c)" --wait --skip-holds
+  put c/services.toml "$(service mail c)" --first-ring --skip-holds
   eventually 'eccfg service list --node c | has mail'
-  fails put c/services.toml "$(service mail c)\n$(service web c)" --wait | has 'has stopped'
+  fails put c/services.toml "$(service mail c)\n$(service web c)" --first-ring | has 'has stopped'
   test ! -e c/web/conf
 }
 
@@ -1175,7 +1177,7 @@ unhealthy_canaries_count_against_max_failed() {
     eventually "eccfg service list --node $name | grep ^mail | has healthy"
   done
   put .rollout.toml "[[ring]]\nnodes = ['a', 'b']\nhold = '1h'\nmax_failed = 1" --wait
-  put default/mail/conf two --wait
+  put default/mail/conf two --first-ring
   change=$(revision)
 
   # One failure is allowed. It still counts when the canary has gone back and is healthy again.

@@ -35,18 +35,21 @@ leftovers_reach_no_commit_and_no_preview() {
   ECCLUSTER_RUN=$D/a/run eccfg adopt web --from "$D/a/web" "$D/a/web/conf.old" | has 'Adding    default/web/conf.old'
 }
 
-empty_commit_names_the_missing_option() {
+half_a_change_is_refused_without_a_terminal() {
   operator
-  echo new > me/default/web/new
-  eccfg commit --quiet --wc me -m New 2>&1 | has 'repeat the command with --add-all'
-  rm me/default/app/conf
-  eccfg commit --quiet --wc me -m Both 2>&1 | has 'repeat the command with -A'
-  eccfg try --wc me 2>&1 | has 'repeat the command with -A'
-  eccfg commit -A --wc me -m Both > shown
-  has 'Adding    default/web/new' < shown
+  before=$(revision)
+  echo two > me/default/web/conf
+  mv me/default/app/conf me/default/app/new
+  for command in 'commit -m Rename' try 'commit -m Rename --add-all'; do
+    fails eccfg $command --wc me > said
+    has 'default/app/conf is missing' < said
+    has 'repeat the command with -A' < said
+  done
+  fails eccfg commit --wc me -m Rename | has 'default/app/new is new'
+  [ "$(revision)" = "$before" ]
+  eccfg commit -A --wc me -m Rename > shown
+  has 'Adding    default/app/new' < shown
   has 'Deleting  default/app/conf' < shown
-  rm me/default/web/new
-  eccfg commit --quiet --wc me -m Gone 2>&1 | has 'repeat the command with --delete-all'
 }
 
 adopted_conflict_is_left_in_the_working_copy() {

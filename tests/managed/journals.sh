@@ -89,7 +89,7 @@ operator_recovers_from_two_damaged_journals() {
 canary_rolls_back_from_a_spare_journal() {
   web_with_health
   canary 1h
-  put default/web/conf two --wait
+  put default/web/conf two --first-ring
   rm a/data/way-back/*[0-9]
   touch dead
   eventually "eccfg rollout | has 'went back by itself'"
@@ -101,7 +101,7 @@ canary_without_journals_restores_its_own_file() {
   web_with_health
   canary 1h
   echo mine > a/web/own
-  put default/web/own two --wait
+  put default/web/own two --first-ring
   rm -r a/data/way-back
   touch dead
   eventually "eccfg rollout | has 'went back by itself'"
@@ -114,7 +114,7 @@ node_without_previous_files_claims_no_rollback() {
   eccfg secret set pw --generate --service web --node a
   put a/web/pw.j2 '{{ secret("pw") }}' --wait
   canary 1h
-  put default/web/conf two --wait
+  put default/web/conf two --first-ring
   rm a/data/{way-back,secrets}/*
   touch dead
   eventually "eccfg rollout | has 'could not restore its installed files'"
@@ -125,7 +125,7 @@ node_without_a_saved_original_claims_no_rollback() {
   web_with_health
   canary 1h
   echo mine > a/web/own
-  put default/web/own two --wait
+  put default/web/own two --first-ring
   rm -r a/data/{saved,way-back}
   touch dead
   eventually "eccfg rollout | has 'could not restore its installed files'"
@@ -135,7 +135,7 @@ revert_in_a_hold_needs_no_saved_original() {
   web_with_health
   canary 1h
   echo mine > a/web/own
-  put default/web/own two --wait
+  put default/web/own two --first-ring
   rm -r a/data/saved
   eccfg revert --commit "$(revision)" --repo default
   eventually 'has mine < a/web/own'
@@ -168,7 +168,7 @@ interrupted_revert_of_an_adoption_keeps_the_file() {
 hold_outlasts_a_lost_way_back() {
   web_with_health
   canary 1h
-  put default/web/conf two --wait
+  put default/web/conf two --first-ring
   stop a
   rm a/data/way-back.json
   agent a
@@ -195,7 +195,7 @@ interrupted_return_remembers_a_lost_original() {
   web_with_health
   canary 1h
   echo mine > a/web/own
-  put default/web/own two --wait
+  put default/web/own two --first-ring
   rm -r a/data/{saved,way-back}
   return_killed_at install-recorded
   eventually "eccfg rollout | has 'during the hold'"
@@ -206,7 +206,7 @@ interrupted_return_lists_its_files() {
   web_with_health
   reload_logs '$EC_CHANGED'
   canary 1h
-  put default/web/conf two --wait
+  put default/web/conf two --first-ring
   : > a/steps
   return_killed_at installed
   eventually "eccfg rollout | has 'went back by itself'"
@@ -217,7 +217,7 @@ released_entry_without_journal_goes_back() {
   web_with_health
   reload_logs "$D/a/web/conf"
   canary 1h
-  put default/web/conf two --wait
+  put default/web/conf two --first-ring
   stop a
   # A released agent does not record whether an update has left a journal.
   sed -i '/"has_journal"/d' a/data/way-back.json

@@ -180,7 +180,8 @@ wait_outlasts_a_warm_up() {
   # No commit is to blame for a service that has failed before it.
   touch down
   is a degraded
-  put default/app/conf three --wait 2>&1 | has '1 degraded'
+  fails put default/app/conf three --wait | has 'a  degraded'
+  has three < a/app/conf
 }
 
 # redeclare_app KEYS [OPTION…]: commits the services of app_with_health, with these keys in place of its health.

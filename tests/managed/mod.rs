@@ -1,6 +1,6 @@
 //! Services in the repository, with real servers and agents on the loopback address. Each test is a function of
 //! `stories.sh`, `leave.sh`, `alone.sh`, `rings.sh`, `steps.sh`, `machine.sh`, `machines.sh`, `previews.sh`, `own_files.sh`,
-//! `edits.sh`, `journals.sh`, `verdict.sh`, `daily.sh`, `setup.sh`, `releases.sh` or `commands.sh`.
+//! `edits.sh`, `journals.sh`, `verdict.sh`, `daily.sh`, `setup.sh`, `releases.sh`, `commands.sh` or `defaults.sh`.
 //!
 //! Packages, units and addresses need booted machines: `booted.rs`, and `tests/first_steps/situations/services/managed.md`.
 
@@ -13,7 +13,7 @@ fn play(story: &str) {
     let address = lab::reserve_port([127, 0, 0, 1]);
     let tests = concat!(env!("CARGO_MANIFEST_DIR"), "/tests");
     let script = format!(
-        "for file in first_steps/helpers managed/{{site,leave,stories,alone,rings,steps,machine,machines,previews,own_files,edits,journals,verdict,daily,setup,releases,commands}}; do . \"$0/$file.sh\"; done; {story}"
+        "for file in first_steps/helpers managed/{{site,leave,stories,alone,rings,steps,machine,machines,previews,own_files,edits,journals,verdict,daily,setup,releases,commands,defaults}}; do . \"$0/$file.sh\"; done; {story}"
     );
     let mut bash = Command::new("bash");
     bash.args(["-ec", &script, tests]).current_dir(dir.path());
@@ -31,6 +31,21 @@ macro_rules! stories {
 }
 
 stories! {
+    typo_reaches_one_node_and_its_fix_all,
+    #[ignore = "release tier"]
+    retry_fails_if_any_commit_does,
+    later_commit_hides_no_stop_in_the_console,
+    commands_wait_unless_they_are_told_not_to,
+    only_a_requested_confirmation_is_a_success,
+    #[ignore = "release tier"]
+    paused_rollout_ends_the_wait,
+    #[ignore = "release tier"]
+    interrupt_ends_only_the_wait,
+    migrating_node_goes_first_and_a_leaving_one_last,
+    #[ignore = "release tier"]
+    failure_of_an_earlier_ring_counts_until_the_end,
+    #[ignore = "release tier"]
+    dead_service_is_healthy_in_no_answer,
     node_checks_each_order_itself,
     node_runs_only_accepted_commands,
     command_outlives_its_caller_and_delays_its_update,
@@ -79,7 +94,7 @@ stories! {
     #[ignore = "release tier"]
     stopped_canary_keeps_its_commit,
     leftovers_reach_no_commit_and_no_preview,
-    empty_commit_names_the_missing_option,
+    half_a_change_is_refused_without_a_terminal,
     adopted_conflict_is_left_in_the_working_copy,
     discard_in_a_group_stops_at_a_failure,
     trials_name_overrides_and_silent_nodes,

@@ -102,6 +102,7 @@ previews_name_what_they_cannot_see() {
 
 preview_names_what_a_correction_lets_in() {
   web_and_mail "$(service app a)\nafter = ['web']"
+  tolerate_failures
   good=$(revision)
   fails put default/web/conf BAD --wait
   bad=$(revision)
@@ -127,6 +128,7 @@ preview_names_what_a_correction_lets_in() {
 
 trial_agrees_with_its_commit_beside_a_failure() {
   operator
+  tolerate_failures
   fails put default/web/conf BAD --wait
   eccfg pull --wc me
   echo two > me/default/mail/conf

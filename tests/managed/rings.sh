@@ -21,7 +21,7 @@ abort_takes_only_its_own_service_back() {
   shared_rollout
   eccfg rollout abort "$web"
   eventually 'has one < a/web/conf'
-  eccfg wait "$mail"
+  eccfg wait "$mail" --first-ring
   reloaded a web
   reloaded b
   eccfg rollout promote
@@ -68,7 +68,7 @@ pause_goes_on_watching_and_is_shown() {
 commands_name_an_aborted_commit_to_global() {
   web_and_mail
   canary 1h
-  put default/web/conf two --wait
+  put default/web/conf two --first-ring
   eccfg rollout pause
   put global/mail/more waits
   number=$(eccfg log --repo global --limit 1 | grep -o -m1 '^r[0-9]*')
@@ -151,9 +151,9 @@ queued_fix_may_restore_the_former_lines() {
   eccfg commit --wc me --add-all -m 'Move the setting to its own file'
   agent a
   eventually 'has new < a/web/more'
-  eccfg wait
+  eccfg wait --first-ring
   has three < a/mail/conf
-  fails eccfg wait "$bad"
+  fails eccfg wait "$bad" --first-ring
 }
 
 # queue_two FIRST SECOND: two versions of a file that has "one" and "old". The canary gets the first when both exist.
@@ -172,9 +172,9 @@ queue_two() {
 queued_fix_keeps_the_good_lines() {
   queue_two 'BAD\n#\n#\n#\nnew' 'one\n#\n#\n#\nnew'
   eventually "xargs < a/web/conf | has 'one # # # new'"
-  eccfg wait
+  eccfg wait --first-ring
   # The fix may join the rollout before the canary has tried the bad commit, which then has failed nowhere.
-  if grep -q ok=false a/log; then fails eccfg wait "$bad"; fi
+  if grep -q ok=false a/log; then fails eccfg wait "$bad" --first-ring; fi
 }
 
 fix_after_the_revert_warns_of_lost_lines() {
@@ -206,12 +206,12 @@ two_subclusters() {
 each_subcluster_judges_global_for_itself() {
   two_subclusters
   printf "[[ring]]\nnodes = ['c']\n" > me/.rollout.toml
-  eccfg commit --wc me --add-all -m 'Add a ring' --wait
+  eccfg commit --wc me --add-all -m 'Add a ring' --first-ring
   eccfg bootstrap --clustername default --wc both
   mkdir -p both/global/{web,mail}
   echo first > both/global/web/conf
   echo BAD > both/global/mail/more
-  fails eccfg commit --wc both --add-all -m 'Change web and mail' --wait
+  fails eccfg commit --wc both --add-all -m 'Change web and mail' --first-ring
   bad=$(eccfg log --repo global --limit 1 | grep -o -m1 '^r[0-9]*')
   pinned 'mail stays at'
   eventually "eccfg rollout $bad --repo global | has 'in second is done'"
@@ -227,8 +227,8 @@ failed_node_counts_only_in_its_subcluster() {
   put global/web/conf BAD
   bad=$(eccfg log --repo global --limit 1 | grep -o -m1 '^r[0-9]*')
   is c failed
-  put global/web/conf fixed --wait
-  put default/mail/conf two --wait
+  put global/web/conf fixed --first-ring
+  put default/mail/conf two --first-ring
   eventually "eccfg rollout $bad --repo global | has 'in second is replaced'"
   eventually "eccfg rollout $bad --repo global | has 'in default is done'"
 }
@@ -279,7 +279,7 @@ failed_first_installation_pins_nothing() {
   put b/services.toml "$(service web b)"
   put b/web/own BAD
   put .rollout.toml "[[ring]]\nhold = '1h'" --wait
-  put default/web/conf two --wait
+  put default/web/conf two --first-ring
   enroll b --managed
   agent b
   eventually "eccfg node list | has 'verify of web failed'"

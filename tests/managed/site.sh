@@ -2,6 +2,8 @@
 D=$PWD
 export HOME=$D ECCLUSTER_CONFIG=$D/n1/etc ECCLUSTER_RUN=$D/n1/run
 export ECCFG_SERVER=https://$LISTEN ECCFG_CA=$D/n1/data/ca.pem
+# The stories say where they wait.
+export ECCFG_WAIT=no
 set -E
 trap 'echo "${BASH_SOURCE##*/}:$LINENO failed: $BASH_COMMAND" >&2' ERR
 trap 'status=$?; [ $status = 0 ] || tail -n 20 */log */steps >&2 || :; kill -9 $(jobs -p) || :; wait; exit $status' EXIT
@@ -51,6 +53,8 @@ node() { enroll "$@"; agent "$1"; is "$1" healthy; }
 
 # put PATH TEXT [OPTION…]
 put() { printf '%b\n' "$2" > text; eccfg put text "$1" -m "Change $1" "${@:3}"; }
+# From now on a failure pins nothing, so that a story can see what the node does with it.
+tolerate_failures() { put .rollout.toml '[[ring]]\nmax_failed = 1000' --wait; }
 revert() { eccfg revert --commit "$1" --repo default --wait; }
 
 # keys DIRECTORY NODE WORD: a service that installs this directory on this node, and logs its reloads with the word.

@@ -22,6 +22,7 @@ three_services() {
 
 good_service_loads_once_between_two_failures() {
   three_services
+  tolerate_failures
   stop a
   put default/app/conf BAD
   put default/web/conf BAD

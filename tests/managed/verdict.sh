@@ -47,7 +47,7 @@ all_agree() {
   outcome() { tr -d ' \n' | has "\"outcome\":\"$1\""; }
 
   spoil "$1" a
-  push default/web/conf "$text" | grep "a  $2: " | has "$4"
+  fails push default/web/conf "$text" | grep "a  $2: " | has "$4"
   bad=$(revision)
   fails eccfg wait "$bad" | grep "a  $2: " | has "$4"
   eccfg rollout "$bad" --json | outcome "$3"
@@ -58,7 +58,7 @@ all_agree() {
   # A ring pins what has failed, and keeps what is blocked.
   put .rollout.toml "[[ring]]\nnodes = ['a']\nhold = '1h'" --wait
   spoil "$1" a
-  fails put default/web/conf "$text" --wait | has "$4"
+  fails put default/web/conf "$text" --first-ring | has "$4"
   bad=$(revision)
   if [ "$3" = failed ]; then
     pinned "$4"
@@ -139,7 +139,7 @@ queued_commit_names_what_is_ahead() {
   web_and_mail
   canary 1h
   eccfg user add dev --role admin --password-stdin <<< 'a long password'
-  as_dev put default/web/conf two --wait
+  as_dev put default/web/conf two --first-ring
   first=$(revision)
   put default/mail/conf two > said 2>&1
   has "queued behind $first of default by dev, whose hold lasts" < said
@@ -159,7 +159,7 @@ commit_that_no_node_uses_has_no_hold() {
   # On a node that is not managed, a program that no service declares may read it.
   node c
   put .rollout.toml "[[ring]]\nnodes = ['c']\nhold = '1h'" --wait
-  put default/undeclared one --wait
+  put default/undeclared one --first-ring
   eventually "fails eccfg wait --all-rings --timeout 1s | has 'the end of a hold'"
 }
 
@@ -173,7 +173,7 @@ revert_of_a_revert_is_checked() {
   revert "$(revision)"
   clone
   git -C clone revert --no-edit HEAD
-  git -C clone push -o wait 2>&1 | has 'check of web failed'
+  fails git -C clone push -o wait | has 'check of web failed'
   pinned 'commit a fix'
   curl --silent --fail --cacert "$ECCFG_CA" --user "admin:$(cat n1/data/admin-password)" \
     "https://$LISTEN/api/v1/repos/default/reverts" | fails grep "$(git -C clone rev-parse HEAD)\",\"replaced"
@@ -182,7 +182,7 @@ revert_of_a_revert_is_checked() {
 stopped_canary_keeps_its_commit() {
   web_and_mail
   canary 1h
-  put default/web/conf two --wait
+  put default/web/conf two --first-ring
   kill "$(cat a/pid)"
   is a silent
   eccfg rollout | has 'is running'

@@ -7,7 +7,7 @@ held_canary() {
   arrive x
   backends x
   put .rollout.toml "[[ring]]\nnodes = ['$(name x)']\nhold = '1h'" --wait
-  put web/app/conf two --wait
+  put web/app/conf two --first-ring
 }
 
 hold_goes_on_watching_after_an_entry() {
@@ -38,10 +38,10 @@ pinned_service_gets_entries() {
   arrive x
   backends x
   put .rollout.toml "[[ring]]\nnodes = ['lb']\nhold = '1h'" --wait
-  put lb/backends/limit good --wait
+  put lb/backends/limit good --first-ring
   eccfg rollout promote
   eccfg wait --all-rings
-  put lb/backends/limit harmful --wait
+  put lb/backends/limit harmful --first-ring
   eccfg rollout abort
   eventually 'has good < lb/backends/limit'
 
@@ -74,7 +74,7 @@ outage_of_a_proxy_pins_until_a_retry() {
   put .rollout.toml "[[ring]]\nnodes = ['$(name x)']\nhold = '20s'" --wait
 
   # The canary has a good change, and the other member falls silent without it.
-  put web/app/conf two --wait
+  put web/app/conf two --first-ring
   good=$(revision)
   stop proxy
   eventually "eccfg rollout | has 'Pinned in default: app'"

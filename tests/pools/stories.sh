@@ -241,7 +241,7 @@ entries_pass_a_hold_and_a_pause() {
   arrive x
   backends x
   put .rollout.toml "[[ring]]\nnodes = ['$(name x)']\nhold = '1h'" --wait
-  put web/app/conf two --wait
+  put web/app/conf two --first-ring
   eccfg rollout pause
   arrive y
   backends x y
@@ -261,7 +261,7 @@ entries_wait_behind_a_commit_to_global() {
   node a
   pool
   put .rollout.toml "[[ring]]\nnodes = ['a']\nhold = '1h'" --wait
-  put global/motd one --wait
+  put global/motd one --first-ring
   arrive x
   eventually "entries | has $(name x)"
   eventually "eccfg node list --pool web --json | has unlisted"
@@ -280,7 +280,7 @@ ring_replaces_a_member_that_has_left() {
   arrive y
   backends x y
   put .rollout.toml "[[ring]]\nnodes = ['$(name x)']\nhold = '5s'" --wait
-  put web/app/conf two --wait
+  put web/app/conf two --first-ring
   change=$(revision)
   on x leave
   eccfg wait "$change" --all-rings
@@ -361,7 +361,7 @@ silent_canary_stays_as_evidence() {
   arrive y
   backends x y
   put .rollout.toml "[[ring]]\nnodes = ['$(name x)']\nhold = '1h'" --wait
-  put web/app/conf two --wait
+  put web/app/conf two --first-ring
   stop x
   eventually "eccfg rollout | has 'it is silent'"
   backends y

@@ -65,7 +65,7 @@ restore() {
 }
 
 on n1 ecconfigd init --data "$W/n1/data" --node n1 --listen 127.0.0.1:2001
-export ECCFG_SERVER=$FIRST ECCFG_CA=$W/n1/data/ca.pem ECCFG_USERNAME=admin ECCFG_PASSWORD=$(cat n1/data/admin-password)
+export ECCFG_WAIT=no ECCFG_SERVER=$FIRST ECCFG_CA=$W/n1/data/ca.pem ECCFG_USERNAME=admin ECCFG_PASSWORD=$(cat n1/data/admin-password)
 export ECCLUSTER_RUN=$W/run
 ADMIN=admin:$ECCFG_PASSWORD
 serve n1

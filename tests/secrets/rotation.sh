@@ -25,7 +25,7 @@ eccfg wait --all-rings
 eventually is_healthy canary
 BEFORE=$(revision)
 
-store pw second-Gt47hBi --wait
+store pw second-Gt47hBi --first-ring
 has canary/app/pw second-Gt47hBi
 has web/app/pw first-Kp83mWz
 says "does not use" fetch web pw "$(version pw)"

@@ -438,7 +438,7 @@ deployment_waits_for_its_confirmation() {
   eccfg rollout abort "$risky" --repo default
   fails deploy | has 'aborted by admin'
   fails promote | has 'its rollout has stopped there'
-  deploy --retry 2>&1 | has "eccfg confirm ${risky#r} --repo default"
+  fails deploy --retry | has "eccfg confirm ${risky#r} --repo default"
 }
 
 preview_runs_nothing_and_held_service_fails() {
@@ -467,15 +467,14 @@ preview_runs_nothing_and_held_service_fails() {
   test "$(revision)" = "$before"
   reloaded a
 
-  # Without rings nothing is pinned, and the node holds the service back.
+  # The service is pinned, and each deployment fails until it is corrected.
   git -C project reset --quiet --hard HEAD~1
   fails deploy > said
   has 'verify of web failed' < said
-  has 'revert the change in the source' < said
-  has 'eccfg node retry a' < said
+  has 'revert it in the source, or deploy it again with --retry' < said
   write default/mail/conf two
   save Unrelated
-  fails deploy | has 'verify of web failed'
+  fails deploy | has 'web stays at'
   eventually 'has two < a/mail/conf'
   shows 'it is not healthy on a'
   write default/web/conf two

@@ -3,6 +3,7 @@
 # $E is the binary.
 D=$PWD
 VIP=192.0.2.100
+export ECCFG_WAIT=no
 set -E
 trap 'echo "${BASH_SOURCE##*/}:$LINENO failed: $BASH_COMMAND" >&2' ERR
 trap 'status=$?; [ $status = 0 ] || tail -n 15 */*.log >&2 || :; kill -9 $(jobs -p) 2> /dev/null || :; wait; exit $status' EXIT

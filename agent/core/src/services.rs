@@ -63,6 +63,8 @@ pub struct Service {
     pub stay_connected: bool,
     /// How long `verify` has to hold. With 0 it runs once.
     pub settle: Duration,
+    /// The same after a reload that has restarted nothing.
+    pub reload_settle: Duration,
     /// When a command is killed.
     pub timeout: Duration,
     /// The minimum time between two updates that affect the service.
@@ -113,6 +115,8 @@ pub struct RecipeProperties {
     pub runs_containers: bool,
     /// Its reload does nothing but restart units.
     pub only_restarts: bool,
+    /// Its `verify` fails until the program uses the new files.
+    pub verifies_reload: bool,
     /// Its program refuses work when its spool lacks space.
     pub has_spool: bool,
     /// See [`Service::health_depends_on_users`].

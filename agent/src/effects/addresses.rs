@@ -65,6 +65,13 @@ impl Effects {
         }
     }
 
+    pub(super) async fn give_way_for_restart(&self, service: &Service) {
+        let name = &service.name;
+        if !self.checks_of(service).await.is_empty() && !self.hand_over(&format!("the agent restarts {name}")).await {
+            tracing::warn!(service = name, "it is restarted although this node still has virtual addresses");
+        }
+    }
+
     /// Gives way for this reason. Returns false if the addresses that can move have not moved in time.
     pub(super) async fn hand_over(&self, why: &str) -> bool {
         let Some(order) = self.order(Order::give_way) else { return true };

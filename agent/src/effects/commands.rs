@@ -103,13 +103,13 @@ impl CommandRunner<'_> {
             CommandKind::Start(units) => return self.systemctl("start", &units).await,
             CommandKind::Restart(units) => return self.systemctl("restart", &units).await,
             CommandKind::Reload { past } => return self.reload(past).await,
-            CommandKind::Verify { units } => {
+            CommandKind::Verify { units, settle } => {
                 self.touched.clone_from(&units);
                 let units = match &self.service.unit_reload {
                     Some(reload) => reload.for_watching().only(units),
                     None => UnitReload::of_units(&units),
                 };
-                Some(verify::hold(&self.verify(), self.service.settle, Units::new(units), self.stop).await)
+                Some(verify::hold(&self.verify(), settle, Units::new(units), self.stop).await)
             }
             CommandKind::VerifyOnce => {
                 self.ran.failure = why_failed(&self.verify().run(self.stop).await);

@@ -25,6 +25,7 @@ impl Effects {
             NodeWork::ForgetReach => self.uplink.forget(),
             NodeWork::SetUnready(why) => self.set_unready(why.as_deref()),
             NodeWork::GiveWay(service) => self.give_way(&service).await,
+            NodeWork::GiveWayForRestart(service) => self.give_way_for_restart(&service).await,
             NodeWork::EndGivingWay => self.end_giving_way(),
         }
     }

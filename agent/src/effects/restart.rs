@@ -168,7 +168,7 @@ impl Restart<'_> {
         self.step(CommandKind::BeginLoading { reloads: true }).await?;
         self.step(CommandKind::Restart(units.clone())).await?;
         self.transcript.say(&format!("restarted {}", units.join(", ")));
-        self.step(CommandKind::Verify { units }).await?;
+        self.step(CommandKind::Verify { units, settle: self.service.settle }).await?;
         if !self.service.verify.is_empty() {
             self.transcript.say("verify has passed");
         }

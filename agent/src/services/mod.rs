@@ -9,6 +9,8 @@ pub(super) mod running;
 pub(super) mod turns;
 pub(super) mod verify;
 
+use std::time::Duration;
+
 use agent_core::Prover;
 use agent_core::{InstallEntry, OwnKeys, Service, ServiceRecipe};
 use config_documents::schema::agent;
@@ -80,11 +82,19 @@ pub(crate) fn service_of(
         prover,
         stay_connected: document.stay_connected,
         settle: document.settle.get(),
+        reload_settle: reload_settle(document),
         timeout: document.timeout.get(),
         debounce: document.debounce.get(),
         after: document.after.clone(),
         ..Service::default()
     }
+}
+
+/// No time has to pass if `verify` can tell the old processes from the new ones, unless the user has asked for it.
+fn reload_settle(document: &agent::Service) -> Duration {
+    let verifying = document.verify.as_deref().and_then(recipe_in);
+    let is_proven = verifying.is_some_and(|recipe| recipe.properties.verifies_reload);
+    if is_proven && document.settle == agent::DEFAULT_SETTLE { verify::NO_SETTLE } else { document.settle.get() }
 }
 
 /// Returns the built-in recipe whose step a command is.

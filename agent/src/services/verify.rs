@@ -19,6 +19,9 @@ use crate::stop::Stop;
 /// The bounds of the pause between two runs; it is a tenth of `settle`.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
 
+/// The shortest `settle` with which `verify` is repeated until it succeeds.
+pub(super) const NO_SETTLE: Duration = Duration::from_millis(1);
+
 /// When the first of the runs began that have succeeded without a failure since.
 #[derive(Clone, Copy)]
 struct Holding {

@@ -20,6 +20,7 @@ pub mod adoption;
 mod blocks;
 mod change;
 mod conflicts;
+mod constraints;
 pub mod control;
 pub mod daemons;
 mod diff;
@@ -54,6 +55,7 @@ pub use config_documents::reload;
 
 pub use change::{Change, Comparison};
 pub use conflicts::stays_inside;
+pub use constraints::Constraint;
 pub use diff::{DaemonDiff, FileDiff, PlanDiff, ServiceDiff};
 pub use ec_wire::spec::NodeSpec;
 pub use error::PlanError;

@@ -1,24 +1,22 @@
 //! `eccfg commit`.
 
+mod awaiting;
 mod choice;
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
-use std::time::Duration;
 
 use bytes::Bytes;
 use ec_wire::units::HumanDuration;
-use ec_wire::verdict;
-use ec_wire::{
-    ChangeRequest, Mistake, MultiCommitRequest, MultiCommitResponse, RepoChanges, RevisionSpec, Rollout, RolloutStage,
-    SubclusterRollout,
-};
+use ec_wire::{ChangeRequest, Mistake, MultiCommitRequest, MultiCommitResponse, RepoChanges, RevisionSpec, Rollout};
 use repos::worktree::{ChangeKind, LocalChange, MountStatus, StageOptions, Status, Targets, WorkingCopy, blob_oid};
 use repos::{Content, Mode, Oid, TreeChange};
 use serde::Serialize;
-use tokio::time::Instant;
 
+pub(super) use self::awaiting::await_nodes;
+use self::awaiting::queue_notes;
 pub(super) use self::choice::{Choice, name_leftovers};
-use crate::client::{ConfigClient, Extent};
+use super::wait::Waiting;
+use crate::client::ConfigClient;
 use crate::connect::Access;
 use crate::context::Context;
 use crate::error::{CommandError, PULL_CHOICES};
@@ -32,12 +30,14 @@ use crate::{local_agent, pulled, update, working_copy};
 /// Sends all local edits, those below global/ included, as one atomic change. The server merges it with other changes
 /// since the last pull. If they overlap, nothing is committed and the exit status is 3.
 ///
-/// On a terminal, the command asks about untracked and missing files. Otherwise it leaves them out. It never adds what
+/// Then it waits until the nodes run the change, like `eccfg wait`. The exit status is 0 only if they do.
+///
+/// On a terminal, the command asks about untracked and missing files. Otherwise it needs -A for them. It never adds what
 /// editors and merges leave behind, such as site.conf~ or site.conf.orig. If --wc names a subdirectory of the working
 /// copy, only the edits below that directory are committed.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:
-  eccfg commit --add-all -m 'Add the shop' --wait
+  eccfg commit --add-all -m 'Add the shop'
   eccfg commit -m 'Close port 8080' --confirm 10m")]
 pub struct Args {
     #[command(flatten)]
@@ -61,8 +61,8 @@ pub struct Args {
 
 impl Args {
     /// Commits these files alone.
-    pub(super) fn of_files(paths: BTreeSet<repos::RepoPath>, message: String, wait: bool) -> Args {
-        let delivery = Delivery::plain(wait);
+    pub(super) fn of_files(paths: BTreeSet<repos::RepoPath>, message: String, waiting: Waiting) -> Args {
+        let delivery = Delivery::plain(waiting);
         let choice = Choice::ALL;
         Args {
             choice,
@@ -78,8 +78,8 @@ impl Args {
 /// The way out if the working copy is at a revision that the cluster has lost.
 const UNKNOWN_BASE: &str = "if the cluster was restored from a backup, `eccfg pull` follows it, and keeps local edits";
 
-/// How often `--skip-holds` asks whether the rollout has begun.
-const SKIP_INTERVAL: Duration = Duration::from_millis(500);
+/// The paths whose last commit is looked up if a request changes nothing. Each costs two requests.
+const FOLLOWED_PATHS: usize = 20;
 
 /// What follows a commit: options of every command that makes one.
 #[derive(clap::Args, Debug, Clone, Copy)]
@@ -87,26 +87,25 @@ pub(super) struct Delivery {
     /// Roll the commit back unless `eccfg confirm` follows within this time
     #[arg(long, value_name = "DURATION")]
     pub(super) confirm: Option<HumanDuration>,
-    /// Wait for the commit, and show what it did on each node, like `eccfg wait`
-    #[arg(long)]
-    pub(super) wait: bool,
-    /// Time out after this long
-    #[arg(long, value_name = "DURATION", default_value = super::wait::DEFAULT_TIMEOUT, requires = "wait")]
-    timeout: HumanDuration,
-    /// Do not fail for a node that was unreachable before the commit, if other nodes have proven the change
-    #[arg(long, requires = "wait")]
-    allow_absent: bool,
+    #[command(flatten)]
+    pub(super) waiting: Waiting,
     /// Start each ring as soon as the previous ring is healthy; needs the same permission as `rollout promote`
     #[arg(long)]
     pub(super) skip_holds: bool,
 }
 
 impl Delivery {
-    /// That of a command whose only such option is `--wait`.
-    pub(super) fn plain(wait: bool) -> Self {
-        let timeout = super::wait::DEFAULT_TIMEOUT.parse().expect("the default is a duration");
-        Self { confirm: None, wait, timeout, allow_absent: false, skip_holds: false }
+    /// That of a command that only has the options of the wait.
+    pub(super) fn plain(waiting: Waiting) -> Self {
+        Self { confirm: None, waiting, skip_holds: false }
     }
+}
+
+/// When the repositories have got the changes of a request.
+pub(super) enum Stored {
+    Now(MultiCommitResponse),
+    /// With some of its paths, each after its repository.
+    Before(Vec<(String, String)>),
 }
 
 /// The result, as `--json` prints it.
@@ -114,7 +113,7 @@ impl Delivery {
 struct Committed<'a> {
     #[serde(flatten)]
     answer: &'a MultiCommitResponse,
-    /// What became of the commit on the nodes, with `--wait`.
+    /// What became of the commit on the nodes, unless the command has not waited.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     rollouts: &'a Vec<Rollout>,
 }
@@ -125,9 +124,6 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     request.emergency.clone_from(&args.emergency);
     request.settled_notes.clone_from(&args.settled_notes);
     if request.is_empty() {
-        if let Some(advice) = request.missing_option {
-            cx.ui.warning(format!("nothing was committed; {advice}"));
-        }
         return nothing_to_commit(cx);
     }
     // Edits on another branch would be committed to main, and the working copy could not follow.
@@ -149,23 +145,39 @@ pub(super) async fn local_edits(
     refuse_conflicts(&status)?;
     let scope = cx.scope(wc)?;
     let left_out = choice.apply(wc.root(), &status, only, scope.as_ref(), cx)?;
-    Ok(Request { missing_option: left_out.missing_option(), ..collect(wc, &status, &left_out.paths)? })
+    collect(wc, &status, &left_out)
 }
 
 /// Commits a request, moves the working copy to the result, and waits for the nodes if that is wanted.
 pub(super) async fn deliver(
+    delivery: &Delivery,
+    request: Request,
+    message: String,
+    client: &ConfigClient,
+    wc: Option<&WorkingCopy>,
+    cx: &mut Context<'_>,
+) -> Result<u8, CommandError> {
+    let stored = store(delivery, request, message, client, wc, cx).await?;
+    await_nodes(delivery, stored, client, cx).await
+}
+
+/// Commits a request, and moves the working copy to the result.
+pub(super) async fn store(
     delivery: &Delivery,
     mut request: Request,
     message: String,
     client: &ConfigClient,
     wc: Option<&WorkingCopy>,
     cx: &mut Context<'_>,
-) -> Result<u8, CommandError> {
+) -> Result<Stored, CommandError> {
+    // A mistake in the environment has to show before anything is committed.
+    delivery.waiting.until(cx)?;
     let emergency = request.emergency.take();
     if !cx.ui.json() {
         announce(&request, cx)?;
     }
     let edited = request.edited_paths();
+    let paths = request.first_paths();
     let is_of_edits = request.is_of_edits;
     let settled_notes = std::mem::take(&mut request.settled_notes);
     let mut uploads = Uploads::default();
@@ -194,7 +206,7 @@ pub(super) async fn deliver(
         let sent: Vec<_> = edited.into_iter().map(|path| (content_id(wc, &path), path)).collect();
         follow(client, wc, &answer, contents, cx).await?;
         warn_of_replaced(wc, &sent, cx);
-        return nothing_to_commit(cx);
+        return Ok(Stored::Before(paths));
     }
     if !cx.ui.json() {
         show(wc, &answer, cx)?;
@@ -211,98 +223,7 @@ pub(super) async fn deliver(
     followed?;
     // `--skip-holds` has notes of its own about the queue.
     notes.into_iter().filter(|_| !delivery.skip_holds).for_each(|note| cx.ui.note(note));
-    let mut rollouts = Vec::new();
-    let extent = Extent { absence: delivery.allow_absent, ..Extent::default() };
-    let until = super::wait::Until::new(false, Some(delivery.timeout), extent);
-    let deadline = delivery.wait.then_some(until.deadline);
-    let mut waited = if delivery.skip_holds { skip_holds(client, &answer, deadline, cx).await } else { Ok(()) };
-    if delivery.wait && waited.is_ok() {
-        waited = wait(until, client, &answer, &mut rollouts, cx).await;
-    }
-    if cx.ui.json() {
-        // Also when waiting has failed: the commit is durable.
-        cx.ui.json_document(&Committed { answer: &answer, rollouts: &rollouts })?;
-    }
-    waited?;
-    super::wait::conclude(rollouts, false, cx)?;
-    Ok(0)
-}
-
-/// Names the commits that this one is queued behind.
-async fn queue_notes(client: &ConfigClient, answer: &MultiCommitResponse) -> Vec<String> {
-    let mut notes = Vec::new();
-    for (repo, committed) in answer.repos.iter().filter(|(_, committed)| !committed.unchanged) {
-        let revision = committed.revision;
-        for summary in client.rollouts(repo, revision - 1, revision).await.unwrap_or_default() {
-            notes.extend(verdict::queue_notes(repo, revision, &summary.subclusters));
-        }
-    }
-    notes
-}
-
-/// Ends the holds of the commit's rollouts. One that waits behind another has none yet.
-async fn skip_holds(
-    client: &ConfigClient,
-    answer: &MultiCommitResponse,
-    deadline: Option<Instant>,
-    cx: &mut Context<'_>,
-) -> Result<(), CommandError> {
-    for (repo, committed) in answer.repos.iter().filter(|(_, committed)| !committed.unchanged) {
-        let failed = |error| CommandError::caused_by("the commit is stored, and keeps its holds", error);
-        let mut shown = BTreeSet::new();
-        loop {
-            let rollout = client.rollout(repo, &RevisionSpec::Number(committed.revision)).await?;
-            client.skip_holds(repo, committed.revision).await.map_err(failed)?;
-            for note in rollout.subclusters.iter().filter_map(in_the_way) {
-                if shown.insert(note.clone()) {
-                    cx.ui.note(note);
-                }
-            }
-            if rollout.subclusters.iter().all(|stage| stage.state != RolloutStage::Waiting) {
-                break;
-            }
-            if deadline.is_some_and(|deadline| Instant::now() >= deadline) {
-                return Err(CommandError::failed("the commit is stored, still waits, and keeps its holds"));
-            }
-            tokio::time::sleep(SKIP_INTERVAL).await;
-        }
-    }
-    Ok(())
-}
-
-/// Says what holds a commit up in a subcluster, apart from holds, and which commands end that.
-fn in_the_way(stage: &SubclusterRollout) -> Option<String> {
-    let subcluster = &stage.subcluster;
-    let waits = format!("the commit waits in {subcluster}: {}", stage.reason.as_ref()?);
-    // The name of the subcluster selects its rollout, also one that brings only revisions of `global`.
-    let resume = format!("`eccfg rollout resume --repo {subcluster}` ends a pause");
-    match stage.state {
-        RolloutStage::Waiting => Some(format!(
-            "{waits}; `eccfg rollout promote --repo {subcluster}` ends one ring of that rollout, \
-             `eccfg rollout abort --repo {subcluster}` stops it, and {resume}"
-        )),
-        RolloutStage::Paused => Some(format!("{waits}; {resume}")),
-        _ => None,
-    }
-}
-
-/// Follows each revision of the commit.
-async fn wait(
-    until: super::wait::Until<'_>,
-    client: &ConfigClient,
-    answer: &MultiCommitResponse,
-    rollouts: &mut Vec<Rollout>,
-    cx: &mut Context<'_>,
-) -> Result<(), CommandError> {
-    for (repo, committed) in answer.repos.iter().filter(|(_, committed)| !committed.unchanged) {
-        // What the first repository has shown is worth more than another timeout.
-        if !rollouts.is_empty() && Instant::now() >= until.deadline {
-            break;
-        }
-        let revision = RevisionSpec::Number(committed.revision);
-        rollouts.push(super::wait::until_done(client, repo, &revision, until, cx).await?);
-    }
-    Ok(())
+    Ok(Stored::Now(answer))
 }
 
 fn refuse_conflicts(status: &Status) -> Result<(), CommandError> {
@@ -339,8 +260,6 @@ pub(super) struct Request {
     pub(super) emergency: Option<String>,
     /// The changes are the working copy's local edits.
     is_of_edits: bool,
-    /// Names the option with which it would also have the new and the deleted files.
-    pub(super) missing_option: Option<&'static str>,
     /// The messages of the servers' notes whose advice this command has followed already. They are not shown.
     pub(super) settled_notes: BTreeSet<String>,
 }
@@ -418,6 +337,17 @@ impl Request {
     fn edited_paths(&self) -> Vec<String> {
         let parts = self.repos.values().filter(|_| self.is_of_edits);
         parts.flat_map(|part| &part.lines).map(|(_, path)| path.clone()).collect()
+    }
+
+    /// Returns the first of its paths, each after its repository.
+    fn first_paths(&self) -> Vec<(String, String)> {
+        let mut paths = Vec::new();
+        for (repo, part) in &self.repos {
+            paths.extend(
+                part.changes.iter().take(FOLLOWED_PATHS).map(|change| (repo.clone(), change.request.path.clone())),
+            );
+        }
+        paths
     }
 
     pub(super) fn is_empty(&self) -> bool {

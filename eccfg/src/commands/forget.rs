@@ -33,7 +33,7 @@ use crate::{pulled, working_copy};
 /// A file with a secret is refused.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:
-  eccfg forget default/etc/hosts --wait")]
+  eccfg forget default/etc/hosts")]
 pub struct Args {
     /// Files or directories of the working copy
     #[arg(value_name = "PATH", required = true)]

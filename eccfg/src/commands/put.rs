@@ -57,7 +57,8 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     let path = path_of(&source, typed, &destination, &existing)?;
     let old = existing.iter().find(|file| file.path == path);
     if old.is_some_and(|old| old.id == blob_oid(&content).to_string() && old.mode == mode.to_string()) {
-        return commit::nothing_to_commit(cx);
+        let stored = commit::Stored::Before(vec![(destination.repo, path.to_string())]);
+        return commit::await_nodes(&args.delivery, stored, &client, cx).await;
     }
     let named = Subject { path: Some(path.clone()), ..destination };
     let verb = if old.is_none() { "Adding" } else { "Sending" };

@@ -37,7 +37,7 @@ const UNKNOWN_PATH_HINT: &str =
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:
   eccfg revert default/nginx/nginx.conf
-  eccfg revert --commit 47 --wait")]
+  eccfg revert --commit 47")]
 pub struct Args {
     /// The files or directories to revert
     #[arg(value_name = "FILE", required_unless_present = "commit")]
@@ -67,7 +67,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     if let Some(file) = unknown.iter().find(|file| super::is_revision(file)) {
         return Err(no_such_path(file, format!("`eccfg revert --commit {}` undoes that revision", file.display())));
     }
-    if args.delivery.wait || args.delivery.confirm.is_some() || args.delivery.skip_holds {
+    if args.delivery.waiting.is_given() || args.delivery.confirm.is_some() || args.delivery.skip_holds {
         return Err(CommandError::usage(
             "--wait, --confirm and --skip-holds need --commit",
             "local edits are reverted at once",

@@ -25,7 +25,7 @@ use crate::working_copy;
 /// Without PATH, newer secrets stay, and so do the entries, facts and accepted files of nodes.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:
-  eccfg rollback 45 --wait
+  eccfg rollback 45
   eccfg rollback 45 default/nginx")]
 pub struct Args {
     /// The revision to return to: 47, r47 or a commit id

@@ -9,11 +9,12 @@ use ec_wire::name_lists::with_commas;
 use ec_wire::units::HumanDuration;
 use ec_wire::verdict;
 use ec_wire::{
-    Aborted, GLOBAL, NodeHealth, RevisionSpec, Rollout, RolloutAction, RolloutNode, RolloutRing, RolloutStage,
-    RolloutState, Stop, SubclusterRollout,
+    Aborted, GLOBAL, NodeHealth, RetryRequest, RevisionSpec, Rollout, RolloutAction, RolloutNode, RolloutRing,
+    RolloutStage, RolloutState, Stop, SubclusterRollout,
 };
 use serde::Serialize;
 
+use super::wait::{self, Waiting};
 use crate::client::{ConfigClient, Extent};
 use crate::connect::Access;
 use crate::context::Context;
@@ -28,7 +29,7 @@ const BAR: usize = 20;
 ///
 /// Without REV, shows the revisions that are being rolled out, also those of `global`. Shows each ring (stage) with the share of its nodes that
 /// are healthy, then what the revision did on each node. The rings are defined in the file `.rollout.toml` of the
-/// subcluster's repository; without it, all nodes get a revision at once.
+/// subcluster's repository; without it, they are the first node, half of the others, and the rest.
 #[derive(clap::Args, Debug)]
 #[command(args_conflicts_with_subcommands = true)]
 #[command(after_help = "Examples:
@@ -80,13 +81,15 @@ enum Change {
     /// Roll pinned commits out again, as they are
     ///
     /// Use it if the cause of a failure was on a node, or after an abort or a missed confirmation. You need the permissions
-    /// that these commits took.
+    /// that these commits took. The command then waits like `eccfg commit`.
     #[command(after_help = "Examples:
   eccfg rollout retry
   eccfg rollout retry nginx")]
     Retry {
         /// Only the commits that this service is pinned for [default: all]
         service: Option<String>,
+        #[command(flatten)]
+        waiting: Waiting,
         #[command(flatten)]
         target: Target,
     },
@@ -112,7 +115,7 @@ struct RolloutJson<'a> {
     repo: &'a str,
     subcluster: &'a str,
     revision: u64,
-    state: RolloutStage,
+    state: &'a str,
     reason: Option<&'a str>,
     rings: &'a [RolloutRing],
     nodes: BTreeMap<&'a str, &'a RolloutNode>,
@@ -139,11 +142,16 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
             let aborted = client.abort(&repo, revision).await?;
             return report(&aborted, &format!("The rollout of {repo} is aborted: no node keeps"), cx);
         }
-        Some(Change::Retry { service, target }) => {
+        Some(Change::Retry { service, waiting, target }) => {
             let repo = cx.repo_or_outer(target.repo.as_deref(), wc.as_ref());
             let client = cx.connect(wc.as_ref(), Access::User).await?;
-            let retried = client.retry_rollout(&repo, service.clone()).await?;
-            return report(&retried, &format!("The next rollout of {repo} brings"), cx);
+            let until = waiting.until(cx)?;
+            let retried = client.retry_rollout(&repo, &RetryRequest { service: service.clone(), node: None }).await?;
+            report(&retried, &format!("The next rollout of {repo} brings"), cx)?;
+            if let Some(until) = until {
+                wait::until_live(&client, &retried.revisions, until, cx).await?;
+            }
+            return Ok(0);
         }
         Some(Change::Promote { revision, target }) => {
             let revision = revision.as_deref().map(super::revision).transpose()?;
@@ -178,7 +186,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
             cx.ui.note("cannot read the list of nodes, so a node may be shown in several subclusters");
             BTreeMap::new()
         });
-        for stage in &stages(rollout) {
+        for stage in &rollout.subclusters {
             show(rollout, stage, nodes_of(rollout, stage, &subclusters), &stops, &global, cx)?;
         }
     }
@@ -201,6 +209,9 @@ fn show_stops(stops: &[Stop], cx: &mut Context<'_>) -> Result<(), CommandError> 
     for stop in stops {
         cx.ui.line(format!("Pinned in {}: {}", stop.subcluster, stop.pinned))?;
         cx.ui.line(format!("  {}", describe(stop)))?;
+        for line in stop.output.lines() {
+            cx.ui.quoted_line(format!("    | {line}"))?;
+        }
         let commits: Vec<String> = stop.commits.iter().map(ToString::to_string).collect();
         cx.ui.line(format!("  It holds back {}", with_commas(&commits)))?;
         cx.ui.line(format!("  To end it, {}", stop.remedy))?;
@@ -259,21 +270,6 @@ async fn pending_global(client: &ConfigClient, subcluster: &str) -> Vec<Rollout>
     rollouts
 }
 
-/// The subclusters of a rollout. One in which all nodes get a revision at once has one ring.
-fn stages(rollout: &Rollout) -> Vec<SubclusterRollout> {
-    if !rollout.subclusters.is_empty() {
-        return rollout.subclusters.clone();
-    }
-    let all = RolloutRing {
-        name: "all".into(),
-        reached: true,
-        hold: HumanDuration::default(),
-        nodes: rollout.nodes.keys().cloned().collect(),
-    };
-    let state = if rollout.state == RolloutState::Done { RolloutStage::Done } else { RolloutStage::Running };
-    vec![SubclusterRollout { at_once: true, rings: vec![all], ..SubclusterRollout::new(rollout.repo.clone(), state) }]
-}
-
 /// The servers keep the rings only while a rollout runs.
 fn has_ended_without_rings(stage: &SubclusterRollout) -> bool {
     !stage.state.is_underway() && stage.rings.is_empty()
@@ -321,16 +317,25 @@ fn nodes_of<'a>(
     nodes
 }
 
-fn is_unhealthy(node: &RolloutNode) -> bool {
-    !matches!(node.state, NodeHealth::Healthy | NodeHealth::Manual)
+/// A subcluster is done only if a wait for the revision would succeed.
+fn state_word(rollout: &Rollout, stage: &SubclusterRollout) -> String {
+    match (stage.state, rollout.state) {
+        (RolloutStage::Done, RolloutState::Unconfirmed) => "unconfirmed".to_owned(),
+        (RolloutStage::Done, RolloutState::Running) if rollout.subclusters.len() == 1 => "running".to_owned(),
+        (state, _) => state.to_string(),
+    }
 }
 
 /// The state in a rollout's first line.
 fn summary(rollout: &Rollout, stage: &SubclusterRollout, nodes: &BTreeMap<&str, &RolloutNode>) -> String {
-    let unhealthy = nodes.values().filter(|node| is_unhealthy(node)).count();
-    let failed = nodes.values().filter(|node| node.state == NodeHealth::Healthy && node.failure.is_some()).count();
+    let unhealthy =
+        verdict::Tally::of(rollout).unhealthy.iter().filter(|(name, _)| nodes.contains_key(name.as_str())).count();
+    let failed = nodes.values().filter(|node| node.state.has_accepted() && node.failure.is_some()).count();
     match stage.state {
-        RolloutStage::Done if unhealthy > 0 => format!("not healthy on {unhealthy} of its nodes"),
+        RolloutStage::Done if nodes.values().any(|node| node.state.is_pending()) => "running".to_owned(),
+        RolloutStage::Done | RolloutStage::Failed if unhealthy > 0 => {
+            format!("not healthy on {unhealthy} of its nodes")
+        }
         RolloutStage::Done if rollout.confirm_within.is_some() => "done, but not confirmed".to_owned(),
         RolloutStage::Done if failed > 0 => format!("done, but another change has failed on {failed} of its nodes"),
         state => state.to_string(),
@@ -350,7 +355,7 @@ fn show(
             repo: &rollout.repo,
             subcluster: &stage.subcluster,
             revision: rollout.revision,
-            state: stage.state,
+            state: &state_word(rollout, stage),
             reason: stage.reason.as_deref(),
             rings: &stage.rings,
             nodes,
@@ -386,7 +391,7 @@ fn show(
         let (mut count, mut healthy) = (0, 0);
         for node in with_agent {
             count += 1;
-            healthy += usize::from(node.state == NodeHealth::Healthy && !node.degraded);
+            healthy += usize::from(node.state == NodeHealth::Healthy);
         }
         let state = match ring.reached {
             true => format!("{healthy} of {count} healthy"),

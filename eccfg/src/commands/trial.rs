@@ -43,7 +43,6 @@ pub struct Args {
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
     let wc = cx.working_copy()?;
     let mut request = commit::local_edits(args.choice, None, &wc, cx).await?;
-    let missing_option = request.missing_option;
     let mut sent = None;
     if !request.is_empty() {
         let client = cx.connect(Some(&wc), Access::User).await?;
@@ -66,8 +65,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     }
     let Some((client, command)) = sent else {
         require_nodes(&args.nodes, &wc, cx).await?;
-        let advice = missing_option.map(|advice| format!("; {advice}")).unwrap_or_default();
-        cx.ui.note(format!("there is nothing to try{advice}"));
+        cx.ui.note("there is nothing to try");
         return Ok(0);
     };
     let silent = RefCell::new(Vec::new());

@@ -130,7 +130,7 @@ impl Page for Node {
                     span.quiet { @if info.hidden { "Your account may not see the reports of this node." } @else { "heard " (heard(info.heard)) } }
                 }
                 @if let Some(reason) = &info.reason {
-                    @if info.health != Some(NodeHealth::Healthy) { pre.reason tabindex="0" { (with_code(reason)) } }
+                    @if !info.health.is_some_and(NodeHealth::has_accepted) { pre.reason tabindex="0" { (with_code(reason)) } }
                 }
                 @if let Some(failure) = &info.failure {
                     p.hint { "Remedy: " (with_code(&remedy_for(failure, &info.name, info.reason.as_deref()))) }

@@ -136,7 +136,7 @@ fn row(node: &NodeInfo) -> Html {
     let runs = revision_ranges(node).remove(&node.subcluster).map(|range| range.into_inner());
     let target =
         node.target.as_ref().and_then(|target| target.unpinned().get(&node.subcluster)).map(|head| head.revision);
-    let reason = node.reason.as_deref().filter(|_| node.health != Some(NodeHealth::Healthy));
+    let reason = node.reason.as_deref().filter(|_| !node.health.is_some_and(NodeHealth::has_accepted));
     html! {
         tr {
             th scope="row" { a href={ "/nodes/" (escape(&node.name)) } { (node.name) } }

@@ -60,7 +60,7 @@ impl From<NodeHealth> for Tone {
         match health {
             NodeHealth::Healthy => Self::Good,
             NodeHealth::Pending => Self::Busy,
-            NodeHealth::Failed | NodeHealth::Silent => Self::Bad,
+            NodeHealth::Degraded | NodeHealth::Failed | NodeHealth::Silent => Self::Bad,
             NodeHealth::Unknown | NodeHealth::Pinned => Self::Warn,
             NodeHealth::Manual => Self::Plain,
         }
@@ -73,7 +73,7 @@ pub(super) fn badge(tone: Tone, text: &str) -> Html {
 
 /// The tone and the word for the state of a node.
 fn health(health: NodeHealth, degraded: bool) -> (Tone, String) {
-    (if degraded { Tone::Bad } else { health.into() }, health.word(degraded))
+    (if degraded { Tone::Bad } else { health.into() }, health.to_string())
 }
 
 /// The same for a node whose state may be absent.
@@ -88,8 +88,12 @@ pub(super) fn state_of(node: &NodeInfo) -> (Tone, String) {
 /// The same for a revision on a node.
 pub(super) fn state_in(rollout: &Rollout, node: &RolloutNode) -> (Tone, String) {
     let blocker = node.failure.as_ref().and_then(|failure| failure.blocker_of(&rollout.repo, rollout.revision));
+    let is_undone = |stage: &ec_wire::SubclusterRollout| stage.state.is_lost() && stage.stop.is_none();
     match node.state {
         state if verdict::needs_decision(state, node.failure.as_ref()) => decision(),
+        NodeHealth::Failed if node.failure.is_none() && rollout.subclusters.iter().any(is_undone) => {
+            (Tone::Plain, "does not run it".to_owned())
+        }
         NodeHealth::Failed if blocker.is_some() || node.outcome == Some(NodeOutcome::Blocked) => {
             (Tone::Warn, "blocked".to_owned())
         }

@@ -1,25 +1,26 @@
-//! Rollouts: how far the newest revision of each repository is, ring by ring.
+//! Rollouts: how far a revision is, ring by ring.
 
+mod cards;
 mod history;
 mod orders;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use axum::response::Response;
 use config_documents::schema::rollout_policy;
 use ec_daemon::client::escape;
 use ec_wire::units::HumanDuration;
 use ec_wire::{
-    LogEntry, NodeHealth, NodeInfo, RepoInfo, Rollout, RolloutRing, RolloutStage, RolloutState, SubclusterRollout,
+    LogEntry, NodeHealth, NodeInfo, Rollout, RolloutRing, RolloutStage, RolloutState, Stop, SubclusterRollout,
 };
 use ecconfigd_api::accounts::{Action, authorize};
 use ecconfigd_api::extract::Path;
-use ecconfigd_api::problem::{ApiError, Code};
+use ecconfigd_api::problem::ApiError;
 use ecconfigd_api::terms::{AGENT, RepoName};
-use futures::future::join_all;
 use maud::{Html, html};
 use serde::Serialize;
 
+pub(super) use self::cards::page;
 pub(super) use self::history::page as history;
 pub(super) use self::orders::change;
 use super::frame::{Page, Section};
@@ -45,9 +46,6 @@ struct Progress {
     failures: BTreeMap<String, String>,
     #[serde(skip)]
     commit: Option<LogEntry>,
-    /// The other revisions of its rollout that wait for a confirmation.
-    #[serde(skip)]
-    unconfirmed: Vec<Rollout>,
     /// Whether the user may pause, resume and abort it.
     #[serde(skip)]
     may_change: bool,
@@ -55,56 +53,19 @@ struct Progress {
     may_promote: bool,
 }
 
-#[derive(Serialize)]
-#[serde(transparent)]
-struct Rollouts {
-    repos: Vec<Progress>,
-    /// Why other repositories are not shown.
-    #[serde(skip)]
-    missing: Vec<String>,
-}
-
-pub(super) async fn page(visit: Visit) -> Result<Response, ApiError> {
-    let repos: Vec<RepoInfo> = visit.get("/api/v1/repos").await?;
-    let committed: Vec<&RepoInfo> = repos.iter().filter(|repo| repo.revision > 0).collect();
-    let answers = join_all(committed.iter().map(|repo| progress(&visit, &repo.name, repo.revision))).await;
-    let (mut shown, mut missing) = (Vec::new(), Vec::new());
-    for (repo, answer) in committed.into_iter().zip(answers) {
-        match answer {
-            Ok(newest) => {
-                // The rollout that it waits for has the rings and the buttons. The JSON has one entry for each repository.
-                let ahead = newest.rollout.subclusters.iter().find_map(|stage| stage.behind);
-                shown.push(newest);
-                if let Some(revision) = ahead.filter(|_| !visit.wants_json()) {
-                    shown.push(progress(&visit, &repo.name, revision).await?);
-                }
-            }
-            Err(error) if error.code() == Code::Forbidden => {
-                missing.push(format!("The rollout of {} is hidden from your account.", repo.name))
-            }
-            Err(error) => missing.push(format!("The rollout of {} is unknown: {}", repo.name, error.problem().detail)),
-        }
-    }
-    if repos.is_empty() {
-        missing.push("All repositories are hidden from your account.".to_owned());
-    }
-    show(&visit, shown, missing).await
-}
-
 /// One revision of the history.
 pub(super) async fn one(visit: Visit, Path((repo, revision)): Path<(RepoName, u64)>) -> Result<Response, ApiError> {
-    let shown = progress(&visit, repo.as_str(), revision).await?;
-    show(&visit, vec![shown], Vec::new()).await
+    let mut shown = progress(&visit, repo.as_str(), revision, None).await?;
+    explain_failures(&visit, vec![&mut shown]).await?;
+    Ok(visit.show(&shown))
 }
 
-async fn show(visit: &Visit, mut repos: Vec<Progress>, missing: Vec<String>) -> Result<Response, ApiError> {
-    repos.sort_by_key(|newest| std::cmp::Reverse(newest.commit.as_ref().map(|commit| commit.time.clone())));
-    let has_failed = |newest: &Progress| newest.rollout.nodes.values().any(|node| node.state == NodeHealth::Failed);
-    if repos.iter().any(has_failed) {
+async fn explain_failures(visit: &Visit, all: Vec<&mut Progress>) -> Result<(), ApiError> {
+    if all.iter().any(|shown| shown.rollout.nodes.values().any(|node| node.state == NodeHealth::Failed)) {
         let nodes: Vec<NodeInfo> = visit.get("/api/v1/nodes").await?;
-        repos.iter_mut().for_each(|newest| explain(&nodes, newest));
+        all.into_iter().for_each(|shown| explain(&nodes, shown));
     }
-    Ok(visit.show(&Rollouts { repos, missing }))
+    Ok(())
 }
 
 /// Finds the text for each node that has failed with a revision: its own output, unless another revision, a conflict or
@@ -127,32 +88,26 @@ fn reported(node: &NodeInfo) -> String {
     if output.is_empty() { node.reason.clone().unwrap_or_else(|| "no reason is known".into()) } else { output }
 }
 
-async fn progress(visit: &Visit, repo: &str, revision: u64) -> Result<Progress, ApiError> {
+/// With a subcluster, a revision of `global` is judged there alone.
+async fn progress(visit: &Visit, repo: &str, revision: u64, subcluster: Option<&str>) -> Result<Progress, ApiError> {
     let name = escape(repo);
-    let rollout: Rollout = visit.get(&format!("/api/v1/repos/{name}/rollouts/{revision}")).await?;
-    let others: BTreeSet<u64> =
-        rollout.subclusters.iter().flat_map(|stage| stage.unconfirmed.iter().copied()).collect();
-    let mut unconfirmed = Vec::new();
-    for other in others {
-        if other != revision {
-            unconfirmed.push(visit.get(&format!("/api/v1/repos/{name}/rollouts/{other}")).await?);
-        }
-    }
+    let only = subcluster.map(|only| format!("?subcluster={}", escape(only))).unwrap_or_default();
+    let rollout: Rollout = visit.get(&format!("/api/v1/repos/{name}/rollouts/{revision}{only}")).await?;
     // Without its difference, which may be large.
     let log: Option<Vec<LogEntry>> =
         visit.get(&format!("/api/v1/repos/{name}/log?limit=1&revision={revision}")).await.ok();
     // The log of a limited account skips the commits that it may not read.
     let commit = log.and_then(|mut log| log.pop()).filter(|commit| commit.revision == Some(revision));
-    let name: RepoName = repo.parse().map_err(|error| ApiError::internal(&error))?;
+    let name: RepoName = subcluster.unwrap_or(repo).parse().map_err(|error| ApiError::internal(&error))?;
     let policy = rollout_policy::FILE.as_bytes();
     let (may_change, may_promote) =
         (visit.may(Action::WritePath(&name, policy)), visit.may(Action::Control(&name, policy)));
-    Ok(Progress { rollout, failures: BTreeMap::new(), commit, unconfirmed, may_change, may_promote })
+    Ok(Progress { rollout, failures: BTreeMap::new(), commit, may_change, may_promote })
 }
 
-impl Page for Rollouts {
+impl Page for Progress {
     fn title(&self) -> String {
-        "Rollouts".into()
+        format!("Rollout of r{} of {}", self.rollout.revision, self.rollout.repo)
     }
 
     fn section(&self) -> Section {
@@ -160,53 +115,58 @@ impl Page for Rollouts {
     }
 
     fn main(&self, visit: &Visit) -> Html {
+        let Rollout { repo, revision, subclusters, .. } = &self.rollout;
         html! {
-            h1 { "Rollouts" }
+            h1 { (self.title()) }
             div #live data-live data-every="2" {
-                @if self.repos.is_empty() && self.missing.is_empty() { p.empty { "Commit a file under Configuration to begin the first rollout." } }
-                @for newest in &self.repos { (newest.section(visit)) }
-                @for why in &self.missing { p.empty { (why) } }
+                section.rollout {
+                    h2 { (commit_link(repo, *revision)) " " (self.state()) }
+                    p { (self.commit()) }
+                    @for stop in subclusters.iter().flat_map(|stage| &stage.stop) {
+                        (stop_note(stop))
+                        (self.steps(visit, &stop.subcluster, &[("retry", "Retry…")]))
+                    }
+                    (confirmation(visit, &self.rollout))
+                    (self.on_nodes(visit))
+                    p { (history_link(visit, repo)) }
+                }
             }
-            p.hint { "With " code { ".rollout.toml" } " in a repository, its nodes get each revision in groups, called rings. A service that fails stays at its last good revision." }
         }
     }
 }
 
 impl Progress {
-    fn section(&self, visit: &Visit) -> Html {
-        let Rollout { repo, revision, nodes, subclusters, .. } = &self.rollout;
-        let may_read = repo.parse::<RepoName>().is_ok_and(|repo| authorize(&visit.caller, Action::Read(&repo)).is_ok());
+    fn commit(&self) -> Html {
         html! {
-            section.rollout {
-                h2 { (repo) " " a href=(repo_address(repo, &format!("commit/{revision}"))) { "r" (revision) } " " (self.state()) }
-                @if let Some(commit) = &self.commit {
-                    p { (subject(&commit.message)) " " span.quiet { (authorship(commit)) ", " (ago(&commit.time)) } }
-                }
-                @for other in &self.unconfirmed { (confirmation(visit, other)) }
-                (confirmation(visit, &self.rollout))
-                (self.failures())
-                (results(&self.rollout))
-                @for subcluster in subclusters { (self.subcluster(visit, subcluster)) }
-                @if subclusters.iter().all(|stage| stage.rings.is_empty() && stage.state == RolloutStage::Done) {
-                    @if nodes.is_empty() { p.empty { "No node with an agent uses this repository." } }
-                    (self.map(nodes.keys()))
-                }
-                @if may_read { p { a href={ "/rollouts/" (escape(repo)) } { "History of " (repo) } } }
+            @if let Some(commit) = &self.commit {
+                (subject(&commit.message)) " " span.quiet { (authorship(commit)) ", " (ago(&commit.time)) }
+            }
+        }
+    }
+
+    fn on_nodes(&self, visit: &Visit) -> Html {
+        let Rollout { nodes, subclusters, .. } = &self.rollout;
+        html! {
+            (self.failures())
+            (results(&self.rollout))
+            @for subcluster in subclusters { (self.subcluster(visit, subcluster)) }
+            @if subclusters.iter().all(|stage| !stage.state.is_underway()) {
+                @if nodes.is_empty() { p.empty { "No node with an agent uses this repository." } }
+                (self.map(nodes.keys()))
             }
         }
     }
 
     fn state(&self) -> Html {
         let Rollout { nodes, subclusters, state, confirm_within, .. } = &self.rollout;
+        if let Some(stage) = subclusters.iter().find(|stage| stage.state.is_lost()) {
+            return stage_badge(stage);
+        }
         let states: Vec<_> = nodes.values().map(|node| state_in(&self.rollout, node)).collect();
         if let Some(worst @ (Tone::Bad | Tone::Warn, word)) = states.iter().min() {
             return badge(worst.0, &format!("{} {word}", states.iter().filter(|state| *state == worst).count()));
         }
-        // `state` is only about the rings that have begun.
         match subclusters.iter().map(|stage| stage.state).find(|stage| *stage != RolloutStage::Done) {
-            Some(stage @ (RolloutStage::Stopped | RolloutStage::Reverted | RolloutStage::Replaced)) => {
-                badge(Tone::Bad, &stage.to_string())
-            }
             Some(stage) => badge(Tone::Busy, &stage.to_string()),
             None if *state == RolloutState::Running => badge(Tone::Busy, "running"),
             None if confirm_within.is_some() => badge(Tone::Busy, "unconfirmed"),
@@ -239,18 +199,17 @@ impl Progress {
                 "Subcluster " b { (subcluster.subcluster) } " " (stage_badge(subcluster))
                 @if let Some(reason) = &subcluster.reason { " " (with_code(reason)) }
             }
-            @if let Some(stop) = &subcluster.stop { p.note { (stop.pinned) ". To end that, " (with_code(&stop.remedy)) "." } }
             @if let Some(queue) = ec_wire::verdict::queue(subcluster) { p { "Note: " (queue) "." } }
-            @if subcluster.changes.iter().any(|change| *change != self.rollout.revision) {
+            @if subcluster.state != RolloutStage::Waiting && subcluster.running.len() > 1 {
                 p {
                     "This rollout brings "
-                    @for change in &subcluster.changes {
-                        span.item { a href=(repo_address(&self.rollout.repo, &format!("commit/{change}"))) { "r" (change) } }
+                    @for commit in &subcluster.running {
+                        span.item { a href=(repo_address(&commit.repo, &format!("commit/{}", commit.revision))) { (commit) } }
                     }
                 }
             }
             ol.rings { @for ring in &subcluster.rings { (self.ring(subcluster, ring)) } }
-            (self.steps(visit, steps))
+            (self.steps(visit, &subcluster.subcluster, steps))
         }
     }
 
@@ -288,10 +247,10 @@ impl Progress {
         node.map_or_else(|| (Tone::Plain, "not reached yet".to_owned()), |node| state_in(&self.rollout, node))
     }
 
-    fn steps(&self, visit: &Visit, steps: &[(&str, &str)]) -> Html {
+    fn steps(&self, visit: &Visit, subcluster: &str, steps: &[(&str, &str)]) -> Html {
         let may = |(step, _): &&(&str, &str)| self.may_change && (*step != "promote" || self.may_promote);
         let steps: Vec<(&str, &str)> = steps.iter().filter(may).copied().collect();
-        html! { @if !steps.is_empty() { (buttons(visit, &self.rollout, &steps)) } }
+        html! { @if !steps.is_empty() { (buttons(visit, &self.rollout, subcluster, &steps)) } }
     }
 }
 
@@ -299,10 +258,29 @@ impl Progress {
 fn offered_steps(stage: &SubclusterRollout) -> &'static [(&'static str, &'static str)] {
     const ABORT: (&str, &str) = ("abort", "Stop and roll back…");
     match stage.state {
-        RolloutStage::Running if !stage.at_once => &[("pause", "Pause"), ("promote", "Promote now…"), ABORT],
+        RolloutStage::Running => &[("pause", "Pause"), ("promote", "Promote now…"), ABORT],
         RolloutStage::Paused => &[("resume", "Resume…"), ABORT],
-        RolloutStage::Stopped => &[("retry", "Retry…")],
         _ => &[],
+    }
+}
+
+fn commit_link(repo: &str, revision: u64) -> Html {
+    html! { a href=(repo_address(repo, &format!("commit/{revision}"))) { "r" (revision) " of " (repo) } }
+}
+
+fn history_link(visit: &Visit, repo: &str) -> Html {
+    let may_read = repo.parse::<RepoName>().is_ok_and(|repo| authorize(&visit.caller, Action::Read(&repo)).is_ok());
+    html! { @if may_read { a href={ "/rollouts/" (escape(repo)) } { "History of " (repo) } } }
+}
+
+fn stop_note(stop: &Stop) -> Html {
+    html! {
+        div.problem {
+            p { b { (stop.pinned) } ": " (with_code(&stop.reason)) }
+            @if !stop.output.is_empty() { pre tabindex="0" { (stop.output) } }
+            p { "It holds back " @for commit in &stop.commits { span.item { (commit) } } }
+            p { "To end that, " (with_code(&stop.remedy)) "." }
+        }
     }
 }
 
@@ -312,7 +290,7 @@ pub(super) fn stage_badge(stage: &SubclusterRollout) -> Html {
         RolloutStage::Running => Tone::Busy,
         RolloutStage::Paused => Tone::Warn,
         RolloutStage::Done => Tone::Good,
-        RolloutStage::Stopped | RolloutStage::Reverted | RolloutStage::Replaced => Tone::Bad,
+        RolloutStage::Failed | RolloutStage::Stopped | RolloutStage::Reverted | RolloutStage::Replaced => Tone::Bad,
     };
     badge(tone, &stage.state.to_string())
 }
@@ -344,11 +322,13 @@ fn countdown(left: HumanDuration) -> String {
     }
 }
 
-fn buttons(visit: &Visit, rollout: &Rollout, steps: &[(&str, &str)]) -> Html {
+/// With a subcluster, the steps are for all that rolls out there, and otherwise for the revision alone.
+fn buttons(visit: &Visit, rollout: &Rollout, subcluster: &str, steps: &[(&str, &str)]) -> Html {
     html! {
         form.actions method="post" action={ "/rollouts/" (escape(&rollout.repo)) } {
             input type="hidden" name="csrf" value=(visit.csrf());
             input type="hidden" name="revision" value=(rollout.revision);
+            input type="hidden" name="subcluster" value=(subcluster);
             @for (step, words) in steps { button name="step" value=(step) { (words) } }
         }
     }
@@ -362,9 +342,9 @@ pub(super) fn confirmation(visit: &Visit, rollout: &Rollout) -> Html {
                 @if rollout.confirm_paused {
                     p { "A restore or an upgrade has paused the timer for the confirmation of r" (rollout.revision) "." }
                 } @else {
-                    p { "The nodes roll r" (rollout.revision) " back in " b { (countdown(left)) } " unless it is confirmed." }
+                    p { "The nodes roll r" (rollout.revision) " of " (rollout.repo) " back in " b { (countdown(left)) } " unless it is confirmed." }
                 }
-                @if visit.session.is_some() && rollout.may_confirm { (buttons(visit, rollout, &[("confirm", "Confirm the commit"), ("abort", "Roll it back now…")])) }
+                @if visit.session.is_some() && rollout.may_confirm { (buttons(visit, rollout, "", &[("confirm", "Confirm the commit"), ("abort", "Roll it back now…")])) }
             }
         }
     }
@@ -381,14 +361,7 @@ mod tests {
         let stages = json!([{ "subcluster": "default", "state": stage, "rings": [] }]);
         let rollout = json!({ "repo": "default", "revision": 3, "state": "done", "nodes": { "n1": node }, "subclusters": stages });
         let rollout = serde_json::from_value(rollout).unwrap();
-        Progress {
-            rollout,
-            failures: BTreeMap::new(),
-            commit: None,
-            unconfirmed: Vec::new(),
-            may_change: false,
-            may_promote: false,
-        }
+        Progress { rollout, failures: BTreeMap::new(), commit: None, may_change: false, may_promote: false }
     }
 
     #[test]

@@ -10,7 +10,7 @@ use std::time::Duration;
 use config_plan::gate::GateLimits;
 use ec_wire::changes::{ChangesRequest, NodeChanges};
 use ec_wire::report::Report;
-use ec_wire::{AgentTarget, Revert, RevisionSpec, version};
+use ec_wire::{AgentTarget, RetryRequest, Revert, RevisionSpec, version};
 use openraft::EntryPayload;
 use repos::{RefName, TreeChange};
 
@@ -151,16 +151,13 @@ impl Leader {
     }
 
     pub fn retry(&mut self, repo: &RepoName) -> Result<()> {
-        let (ops, _) = retry(&self.state, &self.view(), repo, None);
+        let (ops, _) = retry(&self.state, &self.view(), repo, &RetryRequest::default());
         self.apply(ops, Vec::new())
     }
 
     /// Replaces the stops of a subcluster.
     pub fn set_stops(&mut self, subcluster: &RepoName, stops: Vec<Stop>) -> Result<()> {
-        while let Some(op) = set_stops(&self.view(), subcluster, &stops) {
-            self.apply(vec![op], Vec::new())?;
-        }
-        Ok(())
+        self.apply(vec![set_stops(&self.view(), subcluster, &stops)], Vec::new())
     }
 
     /// Confirms all commits that nodes have.
@@ -271,18 +268,12 @@ impl Leader {
     }
 }
 
-/// Returns the next operation that gives a subcluster these stops. One without rollouts gets an empty record first.
-pub(crate) fn set_stops(view: &View, subcluster: &RepoName, stops: &[Stop]) -> Option<Op> {
-    let mut record = view.rollouts.get(subcluster).map(|record| record.as_ref().clone()).unwrap_or_default();
-    if record.stops == stops {
-        return None;
-    }
-    let expected = record.version;
-    if expected > 0 {
-        record.stops = stops.to_vec();
-    }
+/// Returns the operation that gives a subcluster these stops.
+pub(crate) fn set_stops(view: &View, subcluster: &RepoName, stops: &[Stop]) -> Op {
+    let mut record = Box::new(view.rollouts[subcluster].as_ref().clone());
+    record.stops = stops.to_vec();
     let stable = view.targets[subcluster].record.repos.clone();
-    Some(Op::SetRollouts { subcluster: subcluster.clone(), expected, record: Some(Box::new(record)), stable })
+    Op::SetRollouts { subcluster: subcluster.clone(), expected: record.version, record, stable }
 }
 
 /// Returns the operations with which the first entry of a simulated cluster begins: its name, and the raises to the newest

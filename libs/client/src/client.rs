@@ -508,8 +508,8 @@ impl ConfigClient {
     }
 
     /// Has the next rollout take the stops of a repository along, or only that of a service.
-    pub async fn retry_rollout(&self, repo: &str, service: Option<String>) -> Result<Aborted, ClientError> {
-        self.client.post_json(&format!("/api/v1/repos/{}/retry", escape(repo)), &RetryRequest { service }).await
+    pub async fn retry_rollout(&self, repo: &str, request: &RetryRequest) -> Result<Aborted, ClientError> {
+        self.client.post_json(&format!("/api/v1/repos/{}/retry", escape(repo)), request).await
     }
 
     /// Ends the holds of the running rollouts that bring a revision.

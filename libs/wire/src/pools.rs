@@ -155,7 +155,7 @@ fn word_for(member: &NodeInfo) -> &'static str {
         "hidden"
     } else if member.pool.as_ref().is_some_and(|pool| pool.stage != MemberStage::Ready) {
         "arriving"
-    } else if member.health == Some(NodeHealth::Healthy) {
+    } else if member.health.is_some_and(NodeHealth::has_accepted) {
         "healthy"
     } else {
         "pending"
@@ -163,7 +163,8 @@ fn word_for(member: &NodeInfo) -> &'static str {
 }
 
 fn has_problem(member: &NodeInfo) -> bool {
-    let follows_target = matches!(member.health, None | Some(NodeHealth::Healthy | NodeHealth::Pending));
+    let follows_target =
+        matches!(member.health, None | Some(NodeHealth::Healthy | NodeHealth::Degraded | NodeHealth::Pending));
     let has_bad_service = member.services.values().any(|service| service.needs_attention());
     !follows_target || has_bad_service || !member.edited.is_empty()
 }

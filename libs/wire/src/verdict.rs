@@ -19,6 +19,7 @@ pub const WAITS_FOR_DECISION: &str = "waits for a decision";
 pub const SILENT_CODE: &str = "silent";
 /// The most lines of nodes, so that the result for hundreds fits on a screen.
 const MAX_LINES: usize = 10;
+const OTHER_RESULTS: &str = "other results, which `eccfg rollout --json` lists";
 
 /// The nodes of a rollout, by what they mean for a client that waits.
 #[derive(Debug, Default)]
@@ -44,7 +45,10 @@ impl<'a> Tally<'a> {
         let mut tally = Self::default();
         for (name, node) in &rollout.nodes {
             match node.state {
-                NodeHealth::Healthy => tally.healthy.push((name, node)),
+                NodeHealth::Degraded if node.outcome == Some(NodeOutcome::WasDown) => {
+                    tally.unhealthy.push((name, node))
+                }
+                NodeHealth::Healthy | NodeHealth::Degraded => tally.healthy.push((name, node)),
                 NodeHealth::Manual => tally.by_hand.push((name, node)),
                 _ => tally.unhealthy.push((name, node)),
             }
@@ -76,6 +80,91 @@ impl<'a> Tally<'a> {
     }
 }
 
+/// Returns the state of a revision, from its nodes and its subclusters.
+pub fn state_of(rollout: &Rollout) -> RolloutState {
+    let stages = &rollout.subclusters;
+    if are_nodes_busy(rollout) || stages.iter().any(|stage| stage.state.is_underway() && !stage.halted) {
+        return RolloutState::Running;
+    }
+    let unhealthy = Tally::of(rollout).unhealthy;
+    let are_dispensable = unhealthy.iter().all(|(_, node)| node.absent) && rollout.unproven.is_empty();
+    if stages.iter().any(|stage| stage.state.is_lost()) || !(unhealthy.is_empty() || are_dispensable) {
+        return RolloutState::Failed;
+    }
+    if stages.iter().any(|stage| stage.halted) {
+        return RolloutState::Paused;
+    }
+    if rollout.confirm_within.is_some() || stages.iter().any(|stage| stage.unconfirmed_base.is_some()) {
+        return RolloutState::Unconfirmed;
+    }
+    RolloutState::Done
+}
+
+/// Whether a command that has waited for a revision has succeeded. It may have asked for a confirmation itself.
+pub fn is_live(rollout: &Rollout, wants_confirmation: bool) -> bool {
+    let has_base = rollout.subclusters.iter().any(|stage| stage.unconfirmed_base.is_some());
+    rollout.state == RolloutState::Done
+        || (rollout.state == RolloutState::Unconfirmed && wants_confirmation && !has_base)
+}
+
+/// Says what a person has to do about a revision that is paused or unconfirmed.
+pub fn duty(rollout: &Rollout) -> Option<String> {
+    let Rollout { repo, revision, .. } = rollout;
+    if let (RolloutState::Paused, Some(subcluster)) = (rollout.state, rollout.paused.first()) {
+        return Some(format!(
+            "`eccfg rollout resume --repo {subcluster}` continues the rollout, and `eccfg rollout abort --repo \
+             {subcluster}` rolls it back"
+        ));
+    }
+    if rollout.state != RolloutState::Unconfirmed {
+        return None;
+    }
+    Some(match rollout.subclusters.iter().find_map(|stage| stage.unconfirmed_base.as_ref()) {
+        Some(base) => format!("`eccfg confirm REV` keeps {base}"),
+        None => format!("`eccfg confirm {revision} --repo {repo}` keeps it"),
+    })
+}
+
+/// Whether the nodes of the rings that have begun have a result. Further rings may follow.
+pub fn has_ring_ended(rollout: &Rollout) -> bool {
+    let is_open = |stage: &SubclusterRollout| match stage.state {
+        RolloutStage::Waiting => !stage.halted,
+        RolloutStage::Running => !stage.halted && stage.hold_left.is_none() && is_undecided(rollout, stage),
+        _ => false,
+    };
+    !are_nodes_busy(rollout) && !rollout.subclusters.iter().any(is_open)
+}
+
+/// A node of a later ring may lack a revision that has stopped for as long as the rest of its rollout takes.
+fn are_nodes_busy(rollout: &Rollout) -> bool {
+    let stages = &rollout.subclusters;
+    if stages.iter().flat_map(|stage| &stage.stop).any(|stop| stop.returning) {
+        return true;
+    }
+    let is_lost = !stages.is_empty() && stages.iter().all(|stage| stage.state.is_lost());
+    !is_lost && rollout.nodes.values().any(|node| node.state.is_pending())
+}
+
+/// Whether the leader is about to pin a failure, or to begin the next ring because no node of the first ones has tried anything.
+fn is_undecided(rollout: &Rollout, stage: &SubclusterRollout) -> bool {
+    let reached = stage.rings.iter().filter(|ring| ring.reached).flat_map(|ring| &ring.nodes);
+    let nodes: Vec<&RolloutNode> = reached.filter_map(|name| rollout.nodes.get(name)).collect();
+    let has_more = stage.rings.iter().any(|ring| !ring.reached);
+    nodes.iter().any(|node| node.outcome == Some(NodeOutcome::Failed))
+        || (has_more && nodes.iter().all(|node| node.state == NodeHealth::Manual))
+}
+
+/// Names the nodes that a stop has spared, for a table of results.
+pub fn with_untouched(rollout: &Rollout, failed: &[(&String, &RolloutNode)]) -> Vec<String> {
+    let mut groups = grouped(failed);
+    let stops = rollout.subclusters.iter().flat_map(|stage| &stage.stop);
+    let untouched: Vec<&String> = stops.flat_map(|stop| &stop.untouched).collect();
+    if !untouched.is_empty() {
+        groups.push((untouched, "untouched".to_owned()));
+    }
+    table(groups, OTHER_RESULTS)
+}
+
 /// Returns all that is known about a revision, for a client that prints it at once.
 pub fn lines(rollout: &Rollout) -> Vec<String> {
     let Rollout { repo, revision, .. } = rollout;
@@ -83,7 +172,9 @@ pub fn lines(rollout: &Rollout) -> Vec<String> {
     let mut lines = node_lines(&[tally.unhealthy.as_slice(), &tally.healthy, &tally.by_hand].concat());
     lines.extend(warnings(rollout).into_iter().chain(tally.note()).chain(rollout.unused_note()));
     lines.push(match tally.count() {
-        0 if rollout.state == RolloutState::Done => format!("no node has got r{revision} of {repo}"),
+        0 if rollout.subclusters.iter().all(|stage| !stage.state.is_underway()) => {
+            format!("no node has got r{revision} of {repo}")
+        }
         0 => format!("r{revision} of {repo} waits"),
         _ => format!("r{revision} of {repo} {}", tally.predicate(rollout)),
     });
@@ -99,7 +190,7 @@ pub fn lines(rollout: &Rollout) -> Vec<String> {
 
 /// Returns a line for each result, with the nodes that have it.
 pub fn node_lines(nodes: &[(&String, &RolloutNode)]) -> Vec<String> {
-    table(grouped(nodes), "other results, which `eccfg rollout --json` lists")
+    table(grouped(nodes), OTHER_RESULTS)
 }
 
 /// The same before a commit, from what each node would do and the files that would override the change there.
@@ -151,11 +242,10 @@ fn group_key(node: &RolloutNode) -> String {
 
 /// Such as `healthy: reloaded nginx`, or `failed: check of nginx failed`.
 pub fn result(node: &RolloutNode) -> String {
-    if node.state != NodeHealth::Healthy {
+    if !node.state.has_accepted() {
         return with_reason(node.state, node.failure.as_ref(), node.reason.as_deref(), node.heard);
     }
-    let word =
-        if is_unchanged(node) && !node.degraded { "unchanged".to_owned() } else { node.state.word(node.degraded) };
+    let word = if is_unchanged(node) && !node.degraded { "unchanged".to_owned() } else { node.state.to_string() };
     let details = details(&node.actions, &node.overridden_by);
     if details.is_empty() { word } else { format!("{word}: {details}") }
 }
@@ -293,6 +383,32 @@ mod tests {
     fn lines_of(nodes: &Value) -> Vec<String> {
         let rollout = json!({ "repo": "default", "revision": 5, "state": "done", "nodes": nodes });
         lines(&serde_json::from_value(rollout).expect("a rollout"))
+    }
+
+    #[test]
+    fn only_a_live_revision_is_done() {
+        let healthy = json!({ "state": "healthy", "outcome": "proven" });
+        let passed = json!({ "state": "done" });
+        for (node, mut stage, expected) in [
+            (healthy.clone(), passed.clone(), RolloutState::Done),
+            (healthy.clone(), json!({ "state": "running" }), RolloutState::Running),
+            (healthy.clone(), json!({ "state": "waiting", "halted": true }), RolloutState::Paused),
+            (healthy.clone(), json!({ "state": "stopped" }), RolloutState::Failed),
+            (healthy, json!({ "state": "done", "unconfirmed_base": "r4" }), RolloutState::Unconfirmed),
+            (json!({ "state": "pending" }), passed.clone(), RolloutState::Running),
+            (json!({ "state": "pending" }), json!({ "state": "stopped" }), RolloutState::Failed),
+            (json!({ "state": "failed" }), passed.clone(), RolloutState::Failed),
+            (json!({ "state": "silent" }), passed.clone(), RolloutState::Failed),
+            (json!({ "state": "silent", "absent": true }), passed.clone(), RolloutState::Done),
+            (json!({ "state": "manual" }), passed.clone(), RolloutState::Done),
+            (json!({ "state": "degraded", "outcome": NodeOutcome::WasDown }), passed.clone(), RolloutState::Failed),
+            (json!({ "state": "degraded", "outcome": "proven" }), passed, RolloutState::Done),
+        ] {
+            stage["subcluster"] = json!("default");
+            stage["rings"] = json!([]);
+            let rollout = json!({ "repo": "default", "revision": 5, "state": "running", "nodes": { "a": node }, "subclusters": [stage] });
+            assert_eq!(state_of(&serde_json::from_value(rollout.clone()).expect("a rollout")), expected, "{rollout}");
+        }
     }
 
     #[test]

@@ -16,6 +16,9 @@ use crate::{Agent, Need, Server, eventually, needs};
 /// The states in which an update ends.
 pub const FINAL_STATES: &[ReportState] = &[ReportState::Healthy, ReportState::Refused, ReportState::Failed];
 
+/// A failure pins nothing, so that a test can see what the agent does with it.
+pub const TOLERANT_RING: &str = "[[ring]]\nmax_failed = 1000\n";
+
 /// Options of a service whose updates start at once.
 const NO_DEBOUNCE: &str = "timeout = \"30s\"\ndebounce = \"0s\"";
 
@@ -43,10 +46,9 @@ impl Node {
         let agent = Agent::new(&server, &sections.join("\n"));
         let node = Node { agent, server, dir };
         let paths: Vec<String> = services.iter().map(|name| conf_path(name)).collect();
-        let files: Vec<(&str, &str)> = paths.iter().map(|path| (path.as_str(), "first")).collect();
-        if !files.is_empty() {
-            node.server.commit("default", "First", &files).unwrap();
-        }
+        let mut files: Vec<(&str, &str)> = paths.iter().map(|path| (path.as_str(), "first")).collect();
+        files.push((".rollout.toml", TOLERANT_RING));
+        node.server.commit("default", "First", &files).unwrap();
         node
     }
 

@@ -40,12 +40,12 @@ pub fn git(dir: &Path) -> Command {
 
 /// Replaces the inherited environment: only the log of panics stays, and PATH with the directory of nginx.
 /// Node-local files are in `etc/` below `home`, never in the machine's `/etc`. An agent reports only the nearly
-/// full file systems below `home`.
+/// full file systems below `home`. Commands wait for their commits only with `--wait`.
 pub fn clean(command: &mut Command, home: &Path) {
     let path = format!("{}:/usr/sbin", std::env::var("PATH").unwrap_or_default());
     command.env_clear().env("PATH", path).env("HOME", home).env("LANG", "C.UTF-8").stdin(Stdio::null());
     command.env("ECCLUSTER_CONFIG", home.join("etc")).envs(tiers::panic_log());
-    command.env("ECCLUSTER_MOUNTS_BELOW", home);
+    command.env("ECCLUSTER_MOUNTS_BELOW", home).env("ECCFG_WAIT", "no");
 }
 
 pub fn signal(pid: u32, signal: nix::sys::signal::Signal) {

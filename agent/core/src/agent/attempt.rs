@@ -3,7 +3,7 @@
 //! 1. Was a return or an update interrupted? It is brought to an end.
 //! 2. Has a reboot removed installed files? They are restored.
 //! 3. Is an unconfirmed commit overdue on a node that hears no leader? The node goes back, and stays there.
-//! 4. Has a service failed during the hold of its ring? The node goes back.
+//! 4. Has a service failed during the hold of its ring, or during a later ring? The node goes back.
 //! 5. Does the node lack its target? It [pursues](crate::pursuit) it.
 //! 6. May installed files differ from the accepted plan? They are repaired.
 //!
@@ -167,7 +167,7 @@ impl<'a> Attempt<'a> {
         self.begin_return(entry, Failure { message, ..Failure::default() }, None);
     }
 
-    /// A canary has to stay healthy for as long as its ring holds.
+    /// A node that has passed has to stay healthy until the rollout ends.
     async fn watch_hold(&mut self) -> Result<Turn, Halt> {
         let is_verify_due = std::mem::take(&mut self.agenda.is_verify_due);
         let Some(newest) = self.situation.newest.clone() else { return Ok(Turn::NothingDue) };
@@ -210,7 +210,9 @@ impl<'a> Attempt<'a> {
     }
 
     fn fail_in_hold(&mut self, entry: Entry, goal: Goal, mut failure: Failure) {
-        failure.message.insert_str(0, "during the hold, ");
+        if self.situation.newest.as_ref().is_some_and(|newest| newest.timers.hold_ms > Some(0)) {
+            failure.message.insert_str(0, "during the hold, ");
+        }
         let refusal = Refusal { state: ReportState::Failed, ..failure.clone().into() };
         let mut changed = self.cx.memory.plan.services().to_vec();
         changed.retain(|service| entry.services.contains(&service.name));

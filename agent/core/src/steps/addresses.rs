@@ -3,7 +3,7 @@
 //! A node is *unready*, and owns no address, while it is new and its services have not passed, while it lacks services of
 //! the machine that it replaces, and once a revert has taken its last service.
 //!
-//! Before an update stops a service, the node *gives way*. One commit may stop the service on all nodes at once, so the
+//! Before an update stops or restarts a service, the node *gives way*. One commit may stop the service on all nodes at once, so the
 //! node keeps each address that no other node can serve better.
 
 use super::{Change, units};

@@ -104,12 +104,12 @@ pub(super) async fn ask_for_clearance(cx: &mut Context<'_>, plans: &Plans) -> Re
         }
     }
     if !paths.is_empty() {
-        return Err(await_review(cx, transition, &paths));
+        return Err(await_review(cx, &paths));
     }
     Ok(Cleared::Anew { is_final: is_final || !is_all_new })
 }
 
-fn await_review(cx: &mut Context<'_>, transition: &Transition, paths: &BTreeSet<String>) -> Setback {
+fn await_review(cx: &Context<'_>, paths: &BTreeSet<String>) -> Setback {
     let named = paths.iter().take(NAMED).cloned().collect::<Vec<_>>().join(", ");
     let more = if paths.len() > NAMED { format!(" and {} more", paths.len() - NAMED) } else { String::new() };
     let why = format!(
@@ -117,10 +117,6 @@ fn await_review(cx: &mut Context<'_>, transition: &Transition, paths: &BTreeSet<
          {named}{more}",
         cx.memory.settings.node
     );
-    if transition.in_rings {
-        // A refusal would revert the commit.
-        return cx.wait(transition, why, PAUSE).into();
-    }
     Refusal::new(why, FailureCause::Unreviewed.into()).transient().into()
 }
 

@@ -94,7 +94,7 @@ fn warn_of_damage(cx: &mut Context<'_>, service: &str, download: &Download) {
 }
 
 /// Whether the target also has the revert of another service, which can go ahead if this one is refused. In a ring, the
-/// refusal would revert the commit.
+/// refusal would pin it.
 fn delays_revert(plans: &Plans, service: &str) -> bool {
     let has_revert = plans.transition.reverted.services.keys().any(|name| !plans.holds(name));
     has_revert && !plans.reverts(service) && !plans.transition.in_rings

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use config_documents::schema::prerequisites::Stage;
 use ec_wire::StepReport;
+use ec_wire::actions::Verb;
 
 use super::units::Starts;
 use super::{Change, Inherited, proofs, replaced, setup, units, verification};
@@ -115,7 +116,9 @@ impl Loader<'_> {
         // No check has seen a new program or its environment, so its units at least have to stay up.
         let has_restarted = change.course().can_fail() && !(starts.upgraded.is_empty() && restarted.is_empty());
         if !change.loads_nothing(service) && (!service.verify.is_empty() || has_restarted) {
-            self.verify(cx, CommandKind::Verify { units: [reloaded, restarted].concat() }).await?;
+            let is_reload = cx.account.verbs.get(&service.name) == Some(&Verb::Reload);
+            let settle = if is_reload { service.reload_settle } else { service.settle };
+            self.verify(cx, CommandKind::Verify { units: [reloaded, restarted].concat(), settle }).await?;
         }
         proofs::prove_recipe(cx, change, service).await?;
         if stays_connected(change, service) {
@@ -176,6 +179,9 @@ impl Loader<'_> {
 
     /// Runs a command without which there is nothing to verify. Returns the units that it has reloaded or started.
     pub(super) async fn load(&mut self, cx: &mut Context<'_>, kind: CommandKind) -> Result<Vec<String>, Cut> {
+        if self.change.course().can_fail() && self.restarts(cx, &kind) {
+            cx.change_node(NodeWork::GiveWayForRestart(Arc::clone(self.service))).await?;
+        }
         let ran = cx.run(self.change.command(self.service, kind)).await?;
         cx.account.reports.extend(ran.reports);
         if let Some(verb) = ran.verb {
@@ -186,6 +192,16 @@ impl Loader<'_> {
             return Err(Cut::Skipped);
         }
         Ok(ran.units)
+    }
+
+    /// The `check` of a recipe says what its `reload` is going to do.
+    fn restarts(&self, cx: &Context<'_>, kind: &CommandKind) -> bool {
+        let is_announced = cx.account.verbs.get(&self.service.name) == Some(&Verb::Restart);
+        match kind {
+            CommandKind::Restart(_) => true,
+            CommandKind::Reload { .. } => is_announced || self.service.only_restarts(),
+            _ => false,
+        }
     }
 
     async fn verify(&mut self, cx: &mut Context<'_>, kind: CommandKind) -> Result<(), Cut> {

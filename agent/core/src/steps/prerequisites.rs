@@ -18,7 +18,8 @@ use crate::work::prerequisites::Obstacle;
 use crate::{Halt, NodeRevisions, Refusal, Service, Setback, Unmet};
 
 /// The pause after a temporary obstacle. It doubles with each further one.
-const BACKOFF: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(60));
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(5), LONGEST_PAUSE);
+const LONGEST_PAUSE: Duration = Duration::from_secs(60);
 
 pub(super) struct Due {
     /// The services whose prerequisites the list has to provide.
@@ -92,12 +93,12 @@ pub(super) fn end_update(cx: &mut Context<'_>, transition: &Transition, service:
     }
 }
 
-/// In a ring, a refusal would revert the commit. Otherwise it lets the other services go on.
+/// A refusal lets the other services go on. In a ring it also pins the service, so the node first tries for about a minute.
 fn try_later(cx: &mut Context<'_>, transition: &Transition, service: &str, why: &str) -> Setback {
     let pause = BACKOFF.step_after(cx.memory.retry_pause);
     cx.memory.retry_pause = Some(pause);
     let why = format!("{why}; the agent tries again");
-    if transition.in_rings {
+    if transition.in_rings && pause < LONGEST_PAUSE {
         cx.wait(transition, why, pause).into()
     } else {
         Refusal::new(why, blame(service, FailureCause::Other)).transient().into()

@@ -58,7 +58,8 @@ pub(crate) async fn verify_again(
         }
         // The ring must not pass while the service has its time to recover.
         cx.ledger.announce(target, ReportState::Applied, format!("verify of {} fails", service.name), Vec::new());
-        let ran = cx.run(change.command(service, CommandKind::Verify { units: Vec::new() })).await?;
+        let ran =
+            cx.run(change.command(service, CommandKind::Verify { units: Vec::new(), settle: service.settle })).await?;
         cx.account.reports.extend(ran.reports);
         if let Some(why) = ran.failure {
             return Err(Failure::of_commands(why, cx.account.reports.clone()).into());

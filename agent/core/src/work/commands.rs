@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use config_documents::schema::prerequisites::Setup;
 use ec_wire::actions::Verb;
@@ -57,9 +58,10 @@ pub enum CommandKind {
     Reload {
         past: Past,
     },
-    /// Repeats `verify` until it has held, while these units have to stay up.
+    /// Repeats `verify` until it has held for `settle`, while these units have to stay up.
     Verify {
         units: Vec<String>,
+        settle: Duration,
     },
     /// Runs `verify` once.
     VerifyOnce,

@@ -31,6 +31,8 @@ pub enum NodeWork {
     SetUnready(Option<String>),
     /// Moves the addresses that other nodes can take, because this service is about to stop.
     GiveWay(String),
+    /// The same before a restart, if a check of an address depends on the service.
+    GiveWayForRestart(Arc<Service>),
     EndGivingWay,
 }
 

@@ -2,7 +2,7 @@
 
 mod sites;
 
-use agent_core::Discrepancy;
+use agent_core::{Discrepancy, RecipeProperties};
 use agent_machine::error::Result;
 use agent_machine::program::run;
 
@@ -14,6 +14,10 @@ use crate::step::Step;
 pub(crate) struct Nginx;
 
 impl Recipe for Nginx {
+    fn properties(&self) -> RecipeProperties {
+        RecipeProperties { verifies_reload: true, ..RecipeProperties::default() }
+    }
+
     fn probe(&self, step: &Step) -> Result {
         let daemon = nginx()?;
         daemon.must_have_workers(step, &daemon.processes, "its error log")?;

@@ -201,7 +201,7 @@ const DEFAULT_MODE: FileMode = FileMode(0o644);
 const DEFAULT_TIMEOUT: HumanDuration = HumanDuration::from_secs(30);
 /// Old processes of a service answer for some milliseconds after a reload; one that dies of its new
 /// configuration usually does so at once.
-const DEFAULT_SETTLE: HumanDuration = HumanDuration::from_secs(1);
+pub const DEFAULT_SETTLE: HumanDuration = HumanDuration::from_secs(1);
 /// Commits often come in pairs; one reload covers both.
 const DEFAULT_DEBOUNCE: HumanDuration = HumanDuration::from_millis(200);
 /// With these, even a service that hangs is failing within 90 seconds.

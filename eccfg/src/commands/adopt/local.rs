@@ -128,7 +128,7 @@ async fn commit_found(
     let (paths, earlier) = blocking(move || write(&copy, &found, agent)).await?;
     // Before the commit, whose entry may reach the agent at once.
     local_agent::mark_adopted(&on_machine, true).await;
-    let mut commit_args = commit::Args::of_files(paths, args.message_for(node), args.wait);
+    let mut commit_args = commit::Args::of_files(paths, args.message_for(node), args.waiting);
     commit_args.settled_notes = super::notes_about(node, &on_machine);
     let committed = commit::run(&commit_args, cx).await;
     match committed {

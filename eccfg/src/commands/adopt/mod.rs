@@ -63,9 +63,8 @@ pub struct Args {
     /// The commit message
     #[arg(short, long, value_name = "TEXT")]
     message: Option<String>,
-    /// Wait until the commit has arrived on every node, like `eccfg wait`
-    #[arg(long)]
-    wait: bool,
+    #[command(flatten)]
+    waiting: super::wait::Waiting,
 }
 
 /// One change of the commit.

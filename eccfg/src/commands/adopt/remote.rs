@@ -51,16 +51,16 @@ pub(super) async fn run(args: &Args, node: &str, cx: &mut Context<'_>) -> Result
     // Before the commit, whose entry may reach the agent at once.
     mark_edits(&client, node, &work, Mark::Adopted).await;
     // A node's working copy follows its agent, and may be held back.
-    let delivered =
-        commit::deliver(&Delivery::plain(args.wait), request, args.message_for(node), &client, None, cx).await;
-    if delivered.as_ref().is_err_and(|error| !args.wait || super::has_committed_nothing(error)) {
+    let delivery = Delivery::plain(args.waiting);
+    let stored = commit::store(&delivery, request, args.message_for(node), &client, None, cx).await;
+    if stored.is_err() {
         mark_edits(&client, node, &work, Mark::Undone).await;
     }
-    match delivered {
+    match stored {
         Err(CommandError::Conflict { paths, .. }) if !paths.is_empty() => {
             Err(super::conflict::hand_over(&work, node, paths, &client, cx).await)
         }
-        delivered => delivered,
+        stored => commit::await_nodes(&delivery, stored?, &client, cx).await,
     }
 }
 

@@ -7,7 +7,7 @@ use ec_client::leftovers::is_untracked_leftover;
 use ec_wire::name_lists::with_commas;
 use ec_wire::text::{printable, shell_word};
 use repos::RepoPath;
-use repos::worktree::{ChangeKind, Status};
+use repos::worktree::{ChangeKind, LocalChange, Status};
 
 use super::ask;
 use crate::context::Context;
@@ -27,19 +27,11 @@ pub(in crate::commands) struct Choice {
     add_and_delete_all: bool,
 }
 
-/// The local changes that are not committed.
-#[derive(Default)]
-pub(super) struct LeftOut {
-    pub(super) paths: BTreeSet<RepoPath>,
-    needs_add_all: bool,
-    needs_delete_all: bool,
-}
-
 impl Choice {
     pub(super) const ALL: Self = Self { add_all: false, delete_all: false, add_and_delete_all: true };
 
     /// Asks about untracked and missing files. Only changes below `scope` count. If there are `named` files, only these
-    /// count, and they may be leftovers.
+    /// count, and they may be leftovers. Returns the changes that are not committed.
     pub(super) fn apply(
         self,
         root: &Path,
@@ -47,47 +39,56 @@ impl Choice {
         named: Option<&BTreeSet<RepoPath>>,
         scope: Option<&RepoPath>,
         cx: &mut Context<'_>,
-    ) -> Result<LeftOut, CommandError> {
+    ) -> Result<BTreeSet<RepoPath>, CommandError> {
         let adds_all = self.add_all || self.add_and_delete_all;
         let deletes_all = self.delete_all || self.add_and_delete_all;
-        let mut left_out = LeftOut::default();
+        let mut left_out = BTreeSet::new();
         let mut leftovers = Vec::new();
+        let mut undecided = Vec::new();
         for change in status.mounts.iter().flat_map(|mount| &mount.changes) {
             let path = &change.path;
             let is_meant =
                 named.is_none_or(|named| named.contains(path)) && scope.is_none_or(|scope| path.starts_with(scope));
             if !is_meant {
-                left_out.paths.insert(path.clone());
+                left_out.insert(path.clone());
             } else if named.is_none() && is_untracked_leftover(change) {
                 leftovers.push(path.clone());
-            } else if change.kind == ChangeKind::Untracked && !adds_all && !ask(&format!("Add {path}?"), cx)? {
-                cx.ui.note(format!("{path} is untracked and not committed; --add-all adds it"));
-                left_out.paths.insert(path.clone());
-                left_out.needs_add_all = true;
-            } else if change.kind == ChangeKind::Missing
-                && !deletes_all
-                && !ask(&format!("{path} is missing; delete it from the repository?"), cx)?
+            } else if (change.kind == ChangeKind::Untracked && !adds_all)
+                || (change.kind == ChangeKind::Missing && !deletes_all)
             {
-                cx.ui.note(format!("{path} is missing and not committed; --delete-all deletes it"));
-                left_out.paths.insert(path.clone());
-                left_out.needs_delete_all = true;
+                undecided.push(change);
+            }
+        }
+
+        // Half of a change, as of a file that was renamed, must not go live.
+        if !undecided.is_empty() && cx.ui.terminal().is_none() {
+            return Err(refusal(&undecided));
+        }
+        for LocalChange { path, kind, .. } in undecided {
+            let question = match kind {
+                ChangeKind::Untracked => format!("Add {path}?"),
+                _ => format!("{path} is missing; delete it from the repository?"),
+            };
+            if !ask(&question, cx)? {
+                left_out.insert(path.clone());
             }
         }
         name_leftovers(&leftovers, root, cx);
-        left_out.paths.extend(leftovers);
+        left_out.extend(leftovers);
         Ok(left_out)
     }
 }
 
-impl LeftOut {
-    /// Names the option that would include the files.
-    pub(super) fn missing_option(&self) -> Option<&'static str> {
-        match (self.needs_add_all, self.needs_delete_all) {
-            (true, true) => Some("to include the new and the deleted files, repeat the command with -A"),
-            (true, false) => Some("to include the new files, repeat the command with --add-all"),
-            (false, true) => Some("to include the deleted files, repeat the command with --delete-all"),
-            (false, false) => None,
-        }
+fn refusal(undecided: &[&LocalChange]) -> CommandError {
+    let line = |change: &&LocalChange| {
+        format!("{} is {}", change.path, if change.kind == ChangeKind::Untracked { "new" } else { "missing" })
+    };
+    CommandError::Refused {
+        message: "files are new or missing, so nothing was sent".to_owned(),
+        mistakes: undecided.iter().map(line).collect(),
+        hint: Some(
+            "to include them, repeat the command with -A; to leave a new file out, list it in .gitignore".to_owned(),
+        ),
     }
 }
 

@@ -77,7 +77,7 @@ pub struct Args {
     /// Roll the deployment back unless `eccfg confirm` follows within this time
     #[arg(long, value_name = "DURATION", conflicts_with = "dry_run")]
     confirm: Option<HumanDuration>,
-    /// Time out after this long [default: 1d]
+    /// Time out after this long [default: none while the rollout advances]
     #[arg(long, value_name = "DURATION", conflicts_with = "dry_run")]
     timeout: Option<HumanDuration>,
 }
@@ -193,7 +193,7 @@ async fn deploy(
     let answer = answer?;
     announce(args, checkout, &answer, cx)?;
     if args.retry {
-        match client.retry_rollout(repo, None).await {
+        match client.retry_rollout(repo, &ec_wire::RetryRequest::default()).await {
             // Nothing is pinned, or the deployment has taken it along.
             Err(error) if error.status() == Some(409) => {}
             answer => drop(answer?),
@@ -201,7 +201,8 @@ async fn deploy(
     }
 
     let revision = RevisionSpec::Number(answer.revision);
-    let until = Until::new(true, args.timeout, Extent { whole: true, ..Extent::default() });
+    let extent = Extent { whole: true, absence: args.allow_absent, subcluster: None };
+    let until = Until { wants_confirmation: args.confirm.is_some(), ..Until::new(args.timeout, extent) };
     let rollout = wait::until_done(client, repo, &revision, until, cx).await;
     let status = settled_status(client, repo).await;
     let absent = match &status {
@@ -222,7 +223,7 @@ async fn deploy(
         })?;
     }
     let rollouts = Vec::from_iter(without_absent(args, rollout?, &absent, cx));
-    wait::conclude_for(Origin::Source, &rollouts, true, cx)?;
+    wait::conclude_for(Origin::Source, &rollouts, until, cx)?;
 
     let status = status?;
     require_running(args, &status, &checkout.head)?;

@@ -153,7 +153,7 @@ fn configuration(node: &NodeInfo) -> String {
         Some(health) if report.program == "agent" && needs_decision(health, node.failure.as_ref()) => {
             format!("agent {WAITS_FOR_DECISION}")
         }
-        Some(health) if report.program == "agent" => format!("agent {}", health.word(node.degraded)),
+        Some(health) if report.program == "agent" => format!("agent {health}"),
         _ => {
             let old = if report.serial < target { " (older)" } else { "" };
             format!("{} {}{old}", report.program, word(report.state))

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use ec_wire::units::HumanDuration;
-use ec_wire::{NodeHealth, NodeInfo, NodeReport, RevisionSpec, ServiceHealth};
+use ec_wire::{NodeHealth, NodeInfo, NodeReport, RetryRequest, RevisionSpec, ServiceHealth};
 use tokio::time::Instant;
 
 use crate::client::{ConfigClient, Extent};
-use crate::commands::wait::DEFAULT_TIMEOUT;
 use crate::commands::wait::activity::Activity;
+use crate::commands::wait::{self, Until};
 use crate::connect::Access;
 use crate::context::Context;
 use crate::error::CommandError;
@@ -23,6 +23,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// A revision that failed on a node is not tried again until it changes. Once you have fixed the cause on the node,
 /// this command asks the node's agent for another attempt, and waits for the result. Exits with 0 if the node is
 /// healthy then and no service has begun to fail, with 1 otherwise.
+///
+/// If the failure has pinned a service, the command rolls the pinned commits out again, like `eccfg rollout retry`.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:
   eccfg node retry web1")]
@@ -30,9 +32,9 @@ pub struct Args {
     /// The node
     #[arg(value_name = "NODE")]
     node: String,
-    /// Time out after this long
-    #[arg(long, value_name = "DURATION", default_value = DEFAULT_TIMEOUT)]
-    timeout: HumanDuration,
+    /// Time out after this long [default: 2m, and none while a rollout advances]
+    #[arg(long, value_name = "DURATION")]
+    timeout: Option<HumanDuration>,
 }
 
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
@@ -46,8 +48,11 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         let error = CommandError::failed(format!("{} tries again; the result is hidden from this account", args.node));
         return Err(error.or_hint("`eccfg wait REV` says whether your revision has arrived"));
     }
+    if has_stopped_rollout(&client, &before).await? {
+        return retry_rollout(&client, &before, args.timeout, cx).await;
+    }
     let former = before.services.clone();
-    let after = if before.health == Some(NodeHealth::Healthy) {
+    let after = if before.health.is_some_and(NodeHealth::has_accepted) {
         cx.ui.note(format!("nothing has failed on {}", args.node));
         // The request also ends the findings `retirement-unconfirmed` and `service-not-restored`.
         if let Err(error) = client.retry_target(&args.node).await {
@@ -57,16 +62,17 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         if lacks_only_former_services(&before) && !after.degraded {
             cx.ui.warning("the missing services of the replaced machine are dismissed, and stay uninstalled");
         }
-        NodeInfo { degraded: before.degraded && after.degraded, ..before }
+        let degraded = before.degraded && after.degraded;
+        NodeInfo { degraded, health: Some(NodeHealth::Healthy.with_services(degraded)), ..before }
     } else {
         client.retry_target(&args.node).await?;
-        result(&client, before, Instant::now() + args.timeout.get(), cx.ui).await?
+        result(&client, before, Instant::now() + args.timeout.map_or(wait::PATIENCE, HumanDuration::get), cx.ui).await?
     };
     if cx.ui.json() {
         cx.ui.json_document(&after)?;
     }
     let mut text = fleet::summary(&after).unwrap_or_else(|| "has not reported".to_owned());
-    if after.health == Some(NodeHealth::Healthy) {
+    if after.health.is_some_and(NodeHealth::has_accepted) {
         let has_worked = |name: &str| former.get(name).is_some_and(|service| service.state == ServiceHealth::Healthy);
         let broken = after.services.iter().find(|(name, now)| now.state == ServiceHealth::Failing && has_worked(name));
         let Some((name, service)) = broken else {
@@ -80,6 +86,29 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     }
     Err(CommandError::failed(format!("{}  {text}", args.node))
         .or_hint(&format!("`eccfg status --node {}` shows the output of its services", args.node)))
+}
+
+async fn has_stopped_rollout(client: &ConfigClient, node: &NodeInfo) -> Result<bool, CommandError> {
+    match client.stops(&node.subcluster).await {
+        // Such an account could not retry the rollout either.
+        Err(error) if error.status() == Some(403) => Ok(false),
+        stops => Ok(stops?.iter().any(|stop| stop.failed.contains(&node.name))),
+    }
+}
+
+async fn retry_rollout(
+    client: &ConfigClient,
+    node: &NodeInfo,
+    timeout: Option<HumanDuration>,
+    cx: &mut Context<'_>,
+) -> Result<u8, CommandError> {
+    let request = RetryRequest { service: None, node: Some(node.name.clone()) };
+    let retried = client.retry_rollout(&node.subcluster, &request).await?;
+    let waited = wait::until_live(client, &retried.revisions, Until::new(timeout, Extent::default()), cx).await;
+    if cx.ui.json() {
+        cx.ui.json_document(&client.node(&node.name).await?)?;
+    }
+    waited.map(|()| 0)
 }
 
 /// The node after its agent has reported the end of another attempt, or as it is at the deadline.
@@ -108,7 +137,7 @@ pub(super) async fn result(
 /// Returns the node, as pending while a service has yet to pass `health` after its update.
 async fn probed_node(client: &ConfigClient, name: &str) -> Result<NodeInfo, CommandError> {
     let node = client.node(name).await?;
-    let Some(report) = agent_report(&node).filter(|_| node.health == Some(NodeHealth::Healthy)) else {
+    let Some(report) = agent_report(&node).filter(|_| node.health.is_some_and(NodeHealth::has_accepted)) else {
         return Ok(node);
     };
     let extent = Extent { whole: true, subcluster: Some(&node.subcluster), ..Extent::default() };

@@ -69,7 +69,7 @@ async fn read(
 }
 
 fn is_running(stage: &SubclusterRollout) -> bool {
-    !stage.at_once && matches!(stage.state, RolloutStage::Running | RolloutStage::Paused)
+    matches!(stage.state, RolloutStage::Running | RolloutStage::Paused)
 }
 
 fn require_running(rollout: Rollout) -> Result<Rollout, CommandError> {

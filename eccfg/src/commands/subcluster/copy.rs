@@ -4,6 +4,7 @@ use ec_wire::{ClientError, CopyRepo, RepoInfo, RevisionSpec};
 use serde::Serialize;
 
 use crate::client::ConfigClient;
+use crate::commands::wait::{self, Waiting};
 use crate::connect::Access;
 use crate::context::Context;
 use crate::error::CommandError;
@@ -28,6 +29,8 @@ pub struct Args {
     /// The subcluster to overwrite or create
     #[arg(value_name = "DST")]
     to: String,
+    #[command(flatten)]
+    waiting: Waiting,
 }
 
 /// The result, as `--json` prints it.
@@ -41,6 +44,7 @@ struct Copied<'a> {
 
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
     let client = cx.connect_as(Access::User).await?;
+    let until = args.waiting.until(cx)?;
     let before = client.repos().await?.into_iter().find(|repo| repo.name == args.to).map_or(0, |repo| repo.revision);
     let request = CopyRepo { from: args.from.clone(), with_history: args.with_history };
     let info = client.copy_repo(&args.to, &request).await?;
@@ -48,12 +52,16 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     let removed = removed.map_err(|error| CommandError::caused_by("the copy is made, but cannot be listed", error))?;
     if cx.ui.json() {
         cx.ui.json_document(&Copied { info: &info, removed })?;
-        return Ok(0);
+    } else {
+        cx.ui.lines(removed.iter().map(|path| format!("Removed {path}")))?;
+        cx.ui.progress(format!("Copied {} to {}, which is at revision {} now", args.from, info.name, info.revision))?;
     }
-    for path in &removed {
-        cx.ui.line(format!("Removed {path}"))?;
+    // A new subcluster has no nodes.
+    if let Some(until) = until
+        && before != 0
+    {
+        wait::until_live(&client, &[(info.name, vec![info.revision])].into(), until, cx).await?;
     }
-    cx.ui.progress(format!("Copied {} to {}, which is at revision {} now", args.from, info.name, info.revision))?;
     Ok(0)
 }
 

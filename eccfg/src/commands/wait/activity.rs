@@ -77,12 +77,12 @@ impl Activity {
 
     /// Explains a hold, a pause or an earlier rollout, once for each ring.
     fn show_stage(&mut self, stage: &SubclusterRollout, ui: &mut Ui) {
-        if stage.state == RolloutStage::Done {
+        if !stage.state.is_underway() {
             return;
         }
         let SubclusterRollout { subcluster, state, .. } = stage;
         let ring = stage.rings.iter().filter(|ring| ring.reached).count();
-        let obstacle = super::obstacle(stage);
+        let obstacle = super::conclusion::obstacle(stage);
         if obstacle.is_none() && *state == RolloutStage::Running {
             return;
         }

@@ -353,7 +353,7 @@ mod tests {
     /// The keywords that bound a text.
     const BOUNDS: [&str; 5] = ["pattern", "format", "maxLength", "enum", "contentEncoding"];
     /// Texts of requests that may be anything, or are checked by their meaning.
-    const FREE: [&str; 14] = [
+    const FREE: [&str; 15] = [
         "BackupRequest.passphrase",
         "ChangeRequest.content",
         "CommandRequest.command",
@@ -362,6 +362,7 @@ mod tests {
         "JoinRequest.address",
         "JoinRequest.token",
         "PreviewRequest.message",
+        "RetryRequest.node",
         "RetryRequest.service",
         "SilenceRequest.code",
         "SilenceRequest.node",

@@ -147,7 +147,7 @@ fn show_durations(durations_ms: &[(String, i64)]) -> Html {
 }
 
 fn nodes(rollout: &Rollout) -> Html {
-    let healthy = rollout.nodes.values().filter(|node| node.state == NodeHealth::Healthy).count();
+    let healthy = rollout.nodes.values().filter(|node| node.state.has_accepted()).count();
     let mut others: Vec<_> = rollout
         .nodes
         .iter()

@@ -91,8 +91,8 @@ impl Page for History {
 
 impl History {
     fn row(&self, Entry { summary, commit }: &Entry) -> Html {
-        // Without rings, "done" says only that the revision was sent.
-        let stages = summary.subclusters.iter().filter(|stage| !stage.at_once || stage.state != RolloutStage::Done);
+        // In this list, "done" says only that the revision was sent.
+        let stages = summary.subclusters.iter().filter(|stage| stage.state != RolloutStage::Done);
         html! {
             tr {
                 th scope="row" { a href={ "/rollouts/" (self.repo) "/" (summary.revision) } { "r" (summary.revision) } }

@@ -1,9 +1,9 @@
 //! Pauses, resumes, promotes, aborts, retries and confirms. The steps that change nodes ask first.
 
-use std::collections::BTreeSet;
-
 use axum::response::{IntoResponse as _, Redirect, Response};
+use ec_daemon::client::escape;
 use ec_wire::name_lists::with_commas;
+use ec_wire::verdict::RunningCommit;
 use ec_wire::{
     AbortRequest, ConfirmRequest, NodeInfo, RetryRequest, Rollout, RolloutAction, RolloutRequest, RolloutRing, Stop,
     SubclusterRollout,
@@ -27,39 +27,39 @@ pub(crate) async fn change(
 ) -> Result<Response, ApiError> {
     // The revision that the page showed: another rollout may have begun since.
     let revision = fields.get("revision").parse::<u64>().ok();
+    let subcluster = Some(fields.get("subcluster")).filter(|name| !name.is_empty());
+    let scope = escape(subcluster.unwrap_or(repo.as_str()));
     let action = match fields.get("step") {
         "confirm" => {
             visit.send(Method::POST, &format!("/api/v1/repos/{repo}/confirm"), &ConfirmRequest { revision }).await?;
             return Ok(Redirect::to(BACK).into_response());
         }
-        "retry" => return retry(&visit, &repo, revision, &fields).await,
+        "retry" => return retry(&visit, &scope, &fields).await,
         "pause" => RolloutAction::Pause,
         "resume" => RolloutAction::Resume,
         "abort" => RolloutAction::Abort,
         "promote" => RolloutAction::Promote,
         _ => return Err(ApiError::new(Code::Invalid, "the form names no step")),
     };
-    let mut aborted = AbortRequest { revision };
     if action != RolloutAction::Pause {
         let revision = revision.ok_or_else(|| ApiError::new(Code::Invalid, "the form names no revision"))?;
-        let shown = progress(&visit, repo.as_str(), revision).await?;
-        if brings_others(&shown.rollout) {
-            aborted.revision = None;
-        }
-        let question = question(&visit, &shown, action).await?;
+        let shown = progress(&visit, repo.as_str(), revision, subcluster).await?;
+        let question = question(&visit, &shown, action, subcluster.is_some()).await?;
         if let Some(asking) = question.unless_agreed(&visit, &fields, BACK) {
             return Ok(asking);
         }
     }
     if action == RolloutAction::Abort {
-        visit.send(Method::POST, &format!("/api/v1/repos/{repo}/abort"), &aborted).await?;
+        let aborted = AbortRequest { revision: if subcluster.is_some() { None } else { revision } };
+        visit.send(Method::POST, &format!("/api/v1/repos/{scope}/abort"), &aborted).await?;
     } else {
-        visit.send(Method::POST, &format!("/api/v1/repos/{repo}/rollout"), &RolloutRequest { action }).await?;
+        visit.send(Method::POST, &format!("/api/v1/repos/{scope}/rollout"), &RolloutRequest { action }).await?;
     }
     Ok(Redirect::to(BACK).into_response())
 }
 
-async fn retry(visit: &Visit, repo: &RepoName, revision: Option<u64>, fields: &Fields) -> Result<Response, ApiError> {
+/// `repo` is escaped.
+async fn retry(visit: &Visit, repo: &str, fields: &Fields) -> Result<Response, ApiError> {
     let stops: Vec<Stop> = visit.get(&format!("/api/v1/repos/{repo}/stops")).await?;
     let mut effects = Vec::new();
     for Stop { subcluster, commits, reason, .. } in &stops {
@@ -68,7 +68,10 @@ async fn retry(visit: &Visit, repo: &RepoName, revision: Option<u64>, fields: &F
             "In the subcluster {subcluster}, the rings get {commits} again. That has stopped before: {reason}"
         ));
     }
-    let difference = revision.map(|revision| repo_address(repo.as_str(), &format!("commit/{revision}")));
+    let difference = match stops.as_slice() {
+        [only] if only.commits.len() == 1 => Some(repo_address(&only.repo, &format!("commit/{}", only.revision))),
+        _ => None,
+    };
     let question = Question { action: "Retry the rollout".to_owned(), effects, nodes: Vec::new(), difference };
     if let Some(asking) = question.unless_agreed(visit, fields, BACK) {
         return Ok(asking);
@@ -77,18 +80,26 @@ async fn retry(visit: &Visit, repo: &RepoName, revision: Option<u64>, fields: &F
     Ok(Redirect::to(BACK).into_response())
 }
 
-async fn question(visit: &Visit, shown: &Progress, action: RolloutAction) -> Result<Question, ApiError> {
+/// `is_for_all`: the action is for the whole rollout of the revision.
+async fn question(
+    visit: &Visit,
+    shown: &Progress,
+    action: RolloutAction,
+    is_for_all: bool,
+) -> Result<Question, ApiError> {
     let rollout @ Rollout { repo, revision, .. } = &shown.rollout;
-    if rollout.confirm_within.is_none() && open_stages(rollout).next().is_none() {
+    let commits = if is_for_all { commits(rollout) } else { Vec::new() };
+    let is_open = open_stages(rollout).any(|stage| !stage.rings.is_empty());
+    if !is_open && (is_for_all || rollout.confirm_within.is_none()) {
         return Err(ApiError::new(Code::NotPossible, format!("the rollout of r{revision} of {repo} has ended")));
     }
     let name = match &shown.commit {
-        _ if brings_others(rollout) => format!("{} of {repo}", numbers(rollout)),
+        _ if commits.len() > 1 => commits.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "),
         Some(commit) => format!("r{revision} of {repo} (“{}”)", subject(&commit.message)),
         None => format!("r{revision} of {repo}"),
     };
     if action == RolloutAction::Abort {
-        return Ok(aborting(rollout, &name));
+        return Ok(aborting(rollout, &name, commits.len() > 1));
     }
     let all: Vec<NodeInfo> = visit.get("/api/v1/nodes").await?;
     let mut question = match action {
@@ -110,27 +121,20 @@ fn rings_to_come(stage: &SubclusterRollout) -> impl Iterator<Item = &RolloutRing
     stage.rings.iter().filter(|ring| !ring.reached && !ring.nodes.is_empty())
 }
 
-fn changes(rollout: &Rollout) -> BTreeSet<u64> {
-    rollout.subclusters.iter().flat_map(|stage| stage.changes.iter().copied()).collect()
+/// Returns all commits of both repositories that the running rollout of a revision brings.
+fn commits(rollout: &Rollout) -> Vec<&RunningCommit> {
+    open_stages(rollout).flat_map(|stage| &stage.running).collect()
 }
 
-fn numbers(rollout: &Rollout) -> String {
-    changes(rollout).iter().map(|change| format!("r{change}")).collect::<Vec<_>>().join(", ")
-}
-
-fn brings_others(rollout: &Rollout) -> bool {
-    changes(rollout).iter().any(|change| *change != rollout.revision)
-}
-
-fn aborting(rollout: &Rollout, name: &str) -> Question {
+fn aborting(rollout: &Rollout, name: &str, has_several: bool) -> Question {
     let Rollout { repo, revision, nodes, .. } = rollout;
     let from = rollout.subclusters.iter().filter_map(|stage| stage.from).min();
-    let (numbers, name, difference) = match (from, changes(rollout).last()) {
-        (Some(from), Some(last)) if brings_others(rollout) => {
-            let name = format!("everything in this rollout, including {name},");
-            (numbers(rollout), name, format!("compare?from={from}&to={}", last.max(revision)))
+    let (action, name, difference) = match from {
+        Some(from) if has_several => {
+            let name = format!("everything in this rollout, which is {name},");
+            ("Roll back the rollout".to_owned(), name, format!("compare?from={from}&to={revision}"))
         }
-        _ => (format!("r{revision}"), name.to_owned(), format!("commit/{revision}")),
+        _ => (format!("Roll back r{revision}"), name.to_owned(), format!("commit/{revision}")),
     };
     let effects = vec![
         format!(
@@ -139,13 +143,13 @@ fn aborting(rollout: &Rollout, name: &str) -> Question {
         "The nodes that have the change restore their previous files, and reload the services concerned.".to_owned(),
     ];
     let difference = Some(repo_address(repo, &difference));
-    Question { action: format!("Roll back {numbers}"), effects, nodes: nodes.keys().cloned().collect(), difference }
+    Question { action, effects, nodes: nodes.keys().cloned().collect(), difference }
 }
 
 fn promoting(rollout: &Rollout, name: &str) -> Question {
     let mut effects = vec!["The current ring passes now, even if its nodes are not healthy.".to_owned()];
     let mut nodes = Vec::new();
-    for stage in open_stages(rollout).filter(|stage| !stage.at_once && !stage.rings.is_empty()) {
+    for stage in open_stages(rollout).filter(|stage| !stage.rings.is_empty()) {
         let next = rings_to_come(stage).next();
         nodes.extend(next.iter().flat_map(|ring| ring.nodes.clone()));
         effects.push(match next {

@@ -27,7 +27,7 @@ use crate::entry::{
 };
 use crate::error::{Error, Result};
 use crate::state::{State, View};
-use crate::{cluster_toml, merge, rollout};
+use crate::{cluster_toml, merge};
 
 /// A repository to create, with the files of its first commit.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -81,7 +81,7 @@ pub(crate) struct BatchBuilder {
     /// Set once a push is accepted. Its objects are in a quarantine that drafts do not see, so nothing else
     /// can be merged on top of it in this batch. Also after a commit that decides what becomes of the next ones.
     pub(super) sealed: bool,
-    /// What follows the newest push if it moves `main`, such as the beginning of a subcluster's rollouts.
+    /// What follows the newest push if it moves `main`, such as the record of what was vetted.
     pub(super) after_push: Vec<Op>,
     /// True for a builder that only validates: its batch is never proposed.
     pub(super) is_beside_queue: bool,
@@ -389,6 +389,23 @@ impl BatchBuilder {
         if candidates.values().all(|candidate| candidate.changes.is_empty()) {
             return Ok(Some(Vec::new()));
         }
+        let proposed = self.trees_with(candidates, is_copy);
+        let Some(verdict) = self.validate(&proposed, former)? else { return Ok(None) };
+        if let Some(report) = verdict.refusal() {
+            return Err(gate_check::refused(&self.client.shown(report)));
+        }
+        let notes = verdict.notes().iter().filter(|note| self.client.sees(note));
+        let notes = notes.cloned().map(Into::into).collect();
+        self.verdict = Some(verdict);
+        Ok(Some(notes))
+    }
+
+    /// All repositories as these candidates would leave them.
+    fn trees_with<'a>(
+        &'a self,
+        candidates: &'a BTreeMap<RepoName, Candidate>,
+        is_copy: bool,
+    ) -> BTreeMap<RepoName, Proposed<'a>> {
         let mut proposed = self.pending_trees();
         for (name, candidate) in candidates {
             let pending = &self.pending[name];
@@ -403,14 +420,7 @@ impl BatchBuilder {
             };
             proposed.insert(name.clone(), part);
         }
-        let Some(verdict) = self.validate(&proposed, former)? else { return Ok(None) };
-        if let Some(report) = verdict.refusal() {
-            return Err(gate_check::refused(&self.client.shown(report)));
-        }
-        let notes = verdict.notes().iter().filter(|note| self.client.sees(note));
-        let notes = notes.cloned().map(Into::into).collect();
-        self.verdict = Some(verdict);
-        Ok(Some(notes))
+        proposed
     }
 
     /// Takes the notes about an accepted commit.
@@ -445,7 +455,10 @@ impl BatchBuilder {
         key: Option<IdempotencyKey>,
         candidates: BTreeMap<RepoName, Candidate>,
     ) -> Decision<CommitAnswer> {
-        let (mut updates, mut policies, mut vettings) = (Vec::new(), Vec::new(), Vec::new());
+        let moved = candidates.iter().map(|(name, candidate)| (name.clone(), candidate.head)).collect();
+        let skips = self.skip_rings(author, &self.trees_with(&candidates, false), &moved);
+        let mut updates = Vec::new();
+        let mut vettings = Vec::new();
         let mut unchanged = BTreeMap::new();
         for (name, candidate) in candidates {
             if candidate.changes.is_empty() && candidate.head.commit == candidate.old {
@@ -455,7 +468,6 @@ impl BatchBuilder {
             let pending = self.pending.get_mut(&name).expect("the candidate was built in it");
             (pending.head, pending.tree) = (candidate.head, candidate.tree);
             pending.tips.push(candidate.head.commit);
-            policies.extend(rollout::begin_policy(&self.view, &name, &candidate.changes));
             vettings.extend(self.vetting(&name, candidate.head.commit, &candidate.changes));
             let main = self.main_of(&name);
             updates.push(update(name, main, &candidate, author, message));
@@ -467,13 +479,12 @@ impl BatchBuilder {
         if let Some(key) = &key {
             self.keys.insert((key.user.clone(), key.key.clone()));
         }
-        self.sealed |= !policies.is_empty()
-            || key.as_ref().is_some_and(|key| self.view.announcement(&key.user, &key.key).is_some());
+        self.sealed |= key.as_ref().is_some_and(|key| self.view.announcement(&key.user, &key.key).is_some());
         let set = ChangeSet { updates, unchanged, idempotency: key };
         let addresses = self.address_record(&set, None);
         let decision = self.push_change(set);
         self.changes.extend(addresses);
-        self.changes.extend(policies.into_iter().chain(vettings));
+        self.changes.extend(vettings.into_iter().chain(skips));
         decision
     }
 

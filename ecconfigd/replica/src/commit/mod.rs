@@ -34,6 +34,7 @@ mod types;
 mod verdict;
 mod vetting;
 mod visible_refs;
+mod without_rings;
 
 #[cfg(test)]
 pub(crate) use tests::noise_text;

@@ -20,7 +20,9 @@ use super::gate_check::{self, Proposed};
 use super::pushed_keys::{self, PushedTip};
 use super::types::{Purpose, PushCommand, PushOutcome, PushRequest};
 use super::verdict::Verdict;
-use crate::entry::{ChangeSet, IdempotencyKey, NewRevision, Op, PackSource, RefUpdate, RepoName, RepoUpdate, UploadId};
+use crate::entry::{
+    ChangeSet, Head, IdempotencyKey, NewRevision, Op, PackSource, RefUpdate, RepoName, RepoUpdate, UploadId,
+};
 use crate::error::{Error, Result};
 use crate::rollout;
 use crate::state::RepoView;
@@ -365,8 +367,7 @@ impl BatchBuilder {
         {
             return Ok(Err(refused));
         }
-        let policy = rollout::begin_policy(&self.view, &request.repo, &changes);
-        self.after_push = policy.into_iter().chain(self.vetting(&request.repo, update.new, &changes)).collect();
+        self.after_push = self.vetting(&request.repo, update.new, &changes).into_iter().collect();
         if let Some(refused) = access_refusal(self.check_access(&request.repo, reader, &changes))? {
             return Ok(Err(refused));
         }
@@ -381,6 +382,12 @@ impl BatchBuilder {
             Ok(None) => return Ok(Ok(Accepted::Stale)),
             Err(error) => return forbidden(error).map(Err),
         };
+        if verdict.refusal().is_none() {
+            let revision = self.view.head(&request.repo).map_or(0, |head| head.revision) + 1;
+            let moved = [(request.repo.clone(), Head { revision, commit: update.new })].into();
+            let skips = self.skip_rings(&request.author, &proposed, &moved);
+            self.after_push.extend(skips);
+        }
         let verdict = self.verdict.insert(verdict);
         if let Some(report) = verdict.refusal() {
             return Ok(Err(Refused { reason: "refused by the gate".into(), lines: self.client.shown(report).lines() }));

@@ -322,10 +322,9 @@ pub enum Op {
     /// meanwhile.
     SetRollouts {
         subcluster: RepoName,
-        /// The version of the present record; 0 without one.
+        /// The version of the present record.
         expected: u64,
-        /// Without one, all nodes follow the heads again, which have to be `stable`.
-        record: Option<Box<super::RolloutsRecord>>,
+        record: Box<super::RolloutsRecord>,
         stable: super::Heads,
     },
     /// Records what became of a revision that has failed in a subcluster.
@@ -338,6 +337,13 @@ pub enum Op {
         announcement: super::Announcement,
         is_withdrawn: bool,
     },
+    /// Makes the commit before it stable, because it changes no subject of a subcluster. Without effect if the stable revisions
+    /// are not `from`, or the newest ones not `to`, or if the subcluster has anything unfinished.
+    SkipRings {
+        subcluster: RepoName,
+        from: super::Heads,
+        to: super::Heads,
+    },
 }
 
 impl Op {
@@ -346,7 +352,7 @@ impl Op {
         match self {
             // Its entry is what older servers refuse, with a message that names the version.
             Op::RaiseVersion { version, .. } => *version,
-            Op::SetRollouts { .. } | Op::PutReplacement { .. } | Op::Announce { .. } => 7,
+            Op::SetRollouts { .. } | Op::PutReplacement { .. } | Op::Announce { .. } | Op::SkipRings { .. } => 7,
             Op::Invitation(_) | Op::Diagnosis(DiagnosisChange::Timeline { .. }) => 6,
             Op::People(_)
             | Op::Pool(_)

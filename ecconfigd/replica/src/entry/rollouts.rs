@@ -16,7 +16,7 @@ use super::names::{NodeName, RepoName};
 use super::stops::{Cause, Revisions, Stop, pins_on};
 use super::subjects::Subjects;
 
-/// While a subcluster has this record, commits do not change the targets of its nodes by themselves.
+/// Each subcluster has one. It is stored once it has changed.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct RolloutsRecord {
     /// The index of the log entry that has written it.
@@ -32,6 +32,11 @@ pub struct RolloutsRecord {
 }
 
 impl RolloutsRecord {
+    /// Whether all nodes have the stable revisions for good.
+    pub fn is_quiet(&self) -> bool {
+        self.running.is_none() && self.stops.is_empty() && self.unconfirmed.is_empty() && self.inherited.is_none()
+    }
+
     /// Returns the stops whose pins a node has. The running rollout lifts those that it has taken along, ring by ring.
     pub fn stops_in_force(&self, is_reached: bool) -> impl Iterator<Item = &Stop> {
         let ahead = if is_reached { None } else { self.running.as_ref() };
@@ -105,6 +110,8 @@ pub struct Rollout {
     pub changes: Vec<Change>,
     /// Not empty. The nodes that are in no ring get the revisions with the last one.
     pub rings: Vec<Ring>,
+    /// No `.rollout.toml` defines the rings. A node then has only the timeouts of its steps.
+    pub has_default_rings: bool,
     /// The number of rings that have the target.
     pub active: u32,
     /// No further ring begins. Failures still pin. It fits the sentence "… has paused it".
@@ -115,10 +122,10 @@ pub struct Rollout {
     pub compared: Heads,
     /// The subjects that prove nothing and stop nothing.
     pub excused: Subjects,
-    /// The nodes that have failed with a stop which it takes along. No other node takes their place.
+    /// The nodes that migrate a service, or have failed with a stop which it takes along. They go first, and count.
     pub required: BTreeSet<NodeName>,
-    /// The members of DuraVIP, if they have to get its document at the same time.
-    pub together: BTreeSet<NodeName>,
+    /// The subjects that have to change at the same time: the members of DuraVIP, and a database with its clients.
+    pub together: Subjects,
     /// The nodes that the first ring has taken from later ones, each for a service.
     pub borrowed: Subjects,
     /// The nodes that were silent when it began.
@@ -130,6 +137,8 @@ pub struct Rollout {
     pub ring_clock_ms: u64,
     /// Since when the nodes of that ring are healthy.
     pub healthy_clock_ms: Option<u64>,
+    /// Since when they have finished, and a service is down on all of them.
+    pub down_clock_ms: Option<u64>,
 }
 
 impl Rollout {
@@ -172,6 +181,13 @@ impl Rollout {
     pub(crate) fn begin_ring(&mut self, clock_ms: u64) {
         self.ring_clock_ms = clock_ms;
         self.healthy_clock_ms = None;
+        self.down_clock_ms = None;
+    }
+
+    /// The hold of a ring. Whether a default ring has one is known only when its nodes have finished.
+    pub(crate) fn hold_ms(&self, ring: usize) -> u64 {
+        let is_holding = ring == self.newest() && self.healthy_clock_ms.is_some();
+        if self.has_default_rings && !is_holding { 0 } else { self.rings[ring].hold_ms }
     }
 
     /// When the hold of the newest ring ends. `None` until the ring is healthy.

@@ -31,7 +31,9 @@ pub struct Stop {
     pub cause: Cause,
     /// The first of the nodes that have failed.
     pub failures: Vec<FailedNode>,
-    /// Those of them that some nodes run nevertheless.
+    /// The nodes that were given its revisions.
+    pub reached: BTreeSet<NodeName>,
+    /// Those of its revisions that some nodes run nevertheless.
     pub spread: Revisions,
     /// The next rollout takes it along.
     pub is_retried: bool,
@@ -48,6 +50,7 @@ impl Stop {
             suspects,
             cause,
             failures: Vec::new(),
+            reached: BTreeSet::new(),
             spread: Revisions::new(),
             is_retried: false,
             returning: None,
@@ -149,6 +152,8 @@ pub struct FailedNode {
     pub reason: String,
     /// The same without any output.
     pub summary: String,
+    /// The end of what its failed commands have printed. Its own report loses that when it rolls back to the pin.
+    pub output: String,
 }
 
 /// The nodes of a stop that roll back in turn.
@@ -212,7 +217,7 @@ impl Pins {
             let pin = match nodes.get(node) {
                 Some(own) => own.clone(),
                 None if self.known.contains(node) => return None,
-                None => oldest(nodes.values()),
+                None => self.oldest_of(service)?,
             };
             Some((service.as_str(), pin))
         })

@@ -1,7 +1,7 @@
 //! The nodes: their records, their pools, what they report, and whether their agents are heard.
 
+pub(crate) mod absences;
 pub(crate) mod contacts;
-pub(crate) mod corrections;
 pub(crate) mod epochs;
 pub(crate) mod first_facts;
 pub(crate) mod last_heard;

@@ -6,14 +6,14 @@ use config_documents::files::MAX_DOCUMENT_BYTES;
 use config_documents::schema::cluster::{Cluster, Node};
 use config_documents::schema::duravip::owners;
 use config_documents::schema::rollout_policy::{self, RolloutPolicy};
-use config_documents::{DocumentKind, Files as _, MemoryFiles, Mounted, conf};
+use config_documents::{DocumentKind, Files, MemoryFiles, Mounted, conf};
 use repos::{Change, Oid, Reader, RepoPath};
 
 pub(crate) use crate::entry::Heads;
 use crate::entry::{Head, NodeName, NodeRecord, RepoName, RevisionRecord};
 use crate::error::{Error, Result};
 use crate::state::{State, View};
-use crate::tree_files::{TreeFiles, in_working_copy};
+use crate::tree_files::{TreeFiles, in_repository, in_working_copy};
 
 /// What `cluster.toml` says about a node.
 #[derive(Debug, Clone, Default)]
@@ -112,24 +112,35 @@ pub(crate) fn traits(view: &View, name: &RepoName, heads: &Heads) -> Result<BTre
 /// (`duravip/src/daemon/peers/members.rs`). So it follows the rings of its own: rings across subclusters could wait for
 /// each other for ever.
 pub(crate) fn changed_members(view: &View, name: &RepoName, from: &Heads, to: &Heads) -> Result<BTreeSet<NodeName>> {
+    let paths = changed_paths(view, from, to)?;
+    Ok(members_between(view, name, &files(view, name, from)?, &files(view, name, to)?, &paths))
+}
+
+/// The same for two trees that differ at these paths.
+pub(crate) fn members_between(
+    view: &View,
+    name: &RepoName,
+    from: &dyn Files,
+    to: &dyn Files,
+    paths: &BTreeSet<String>,
+) -> BTreeSet<NodeName> {
     let is_layer =
         |path: &String| path.split_once('/').is_some_and(|(_, file)| file == DocumentKind::Duravip.file_name());
-    let is_changed = changed_paths(view, from, to)?.iter().any(is_layer);
+    let is_changed = paths.iter().any(is_layer);
     // The members are in `global`: in `cluster.toml`, or in a file that it includes.
-    let global = RepoName::global();
-    if !is_changed && from.get(&global) == to.get(&global) {
-        return Ok(BTreeSet::new());
+    if !is_changed && !paths.iter().any(|path| in_repository(name, path).0.is_global()) {
+        return BTreeSet::new();
     }
-    let before = members_at(view, name, from)?;
-    let after = members_at(view, name, to)?;
+    let before = members_in(name, from);
+    let after = members_in(name, to);
     // Every node is a member by default, also in a cluster that does not use DuraVIP.
     let is_in_use = before.values().chain(after.values()).any(|member| !member.layers.is_empty());
     if !is_changed && (before == after || !is_in_use) {
-        return Ok(BTreeSet::new());
+        return BTreeSet::new();
     }
     let is_member = |node: &NodeName| before.contains_key(node.as_str()) || after.contains_key(node.as_str());
     let all = before.is_empty() && after.is_empty();
-    Ok(view.nodes.keys().filter(|node| all || is_member(node)).cloned().collect())
+    view.nodes.keys().filter(|node| all || is_member(node)).cloned().collect()
 }
 
 /// What the members of DuraVIP have to agree on about one of them.
@@ -141,17 +152,16 @@ struct Member {
     layers: Vec<String>,
 }
 
-fn members_at(view: &View, name: &RepoName, heads: &Heads) -> Result<BTreeMap<String, Member>> {
-    let files = files(view, name, heads)?;
+fn members_in(name: &RepoName, files: &dyn Files) -> BTreeMap<String, Member> {
     let mut members = BTreeMap::new();
-    for node in cluster_at(view, heads)?.members_of(name.as_str()) {
+    for node in conf::read_cluster(files).unwrap_or_default().members_of(name.as_str()) {
         let mut layers = owners::layer_paths(node);
         // A document that cannot be read exists.
         layers.retain(|path| !matches!(files.kind(path), Ok(None)));
         let entry = Node { labels: BTreeSet::new(), groups: Vec::new(), ..node.clone() };
         members.insert(node.name.clone(), Member { entry, layers });
     }
-    Ok(members)
+    members
 }
 
 fn changes(reader: &Reader, from: Oid, to: Oid) -> Result<Vec<Change>> {

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use ec_wire::changes::WORKING_COPY;
 use ec_wire::units::HumanDuration;
 
 use super::observation::{Observation, Observations, Observed, Standing};
@@ -13,12 +12,18 @@ use crate::verdict::Failure;
 
 /// Failed nodes that a stop names.
 const NAMED: usize = 5;
+/// What a stop keeps of the output of a failed command.
+const OUTPUT_BYTES: usize = 2000;
 /// How long the end of a hold waits for a node without a connection. By then it is silent, unless its agent polls.
 const AWAITED_MS: u64 = 35_000;
+/// How long a default ring waits for a service that is down after its update. A new one may be slow to start.
+const RECOVERY_MS: u64 = 60_000;
 
 #[derive(Debug)]
 pub(super) enum Assessment {
     Wait,
+    /// The nodes of the newest ring have finished, and a service is down: the time begins in which it has to recover.
+    Down,
     /// The nodes of the newest ring are healthy: the time begins for which they have to stay so.
     Hold,
     /// The newest ring has passed.
@@ -84,7 +89,8 @@ impl Assessor<'_> {
                 subjects.insert(named.unwrap_or(service), node);
             }
             if let Some((_, Failure { reason, summary, .. })) = failures.into_iter().next() {
-                failed.push(FailedNode { node: node.clone(), reason, summary });
+                let output = if failed.is_empty() { self.output_of(node) } else { String::new() };
+                failed.push(FailedNode { node: node.clone(), reason, summary, output });
             }
         }
         if ring.is_promoted || failed.len() <= ring.max_failed as usize {
@@ -92,8 +98,8 @@ impl Assessor<'_> {
         }
 
         let is_last_of_several = at > 0 && at + 1 == self.rollout.rings.len();
-        let has_member = self.rollout.together.iter().any(|member| subjects.contains(WORKING_COPY, member));
-        let is_local = is_last_of_several && !has_member && 2 * failed.len() <= self.in_ring(at).count();
+        let is_shared = self.rollout.together.intersects(&subjects);
+        let is_local = is_last_of_several && !is_shared && 2 * failed.len() <= self.in_ring(at).count();
         // All of the last ring have the change already, and most of them may still fail.
         if is_local && self.awaits_nodes() {
             return None;
@@ -102,6 +108,13 @@ impl Assessor<'_> {
         let stop = Stop::new(Cause::Failed { ring: ring.name.clone() }, Revisions::new());
         let extent = if is_local { Extent::FailedNodes } else { Extent::AllNodes };
         Some(Assessment::Pin(Box::new(Stop { failures: failed, ..stop }), subjects, extent))
+    }
+
+    fn output_of(&self, node: &NodeName) -> String {
+        let mut steps = self.observed.nodes[node].evidence.report().into_iter().flat_map(|report| &report.steps);
+        let Some(failed) = steps.find(|step| step.is_command() && !step.ok) else { return String::new() };
+        let text = failed.output.trim();
+        text[text.ceil_char_boundary(text.len().saturating_sub(OUTPUT_BYTES))..].to_owned()
     }
 
     /// Returns the services of a node that have failed, or are late.
@@ -130,9 +143,20 @@ impl Assessor<'_> {
         let since_ms = self.rollout.hold_end_ms().unwrap_or_default().max(self.rollout.ring_clock_ms);
         let is_awaited =
             |standing: &Standing| matches!(standing, Standing::Stopped { clock_ms } if !self.has_timed_out(*clock_ms));
-        self.has_timed_out(since_ms)
+        !self.rollout.has_default_rings
+            && self.has_timed_out(since_ms)
             && self.rollout.paused_by.is_none()
             && !self.nodes.values().flat_map(|seen| seen.standings.values()).any(is_awaited)
+    }
+
+    /// Returns what a ring does whose nodes have finished without proving a service. `None`: it has waited long enough.
+    fn patience(&self) -> Option<Assessment> {
+        if !self.rollout.has_default_rings {
+            return (!self.is_late()).then_some(Assessment::Wait);
+        }
+        let Some(since_ms) = self.rollout.down_clock_ms else { return Some(Assessment::Down) };
+        let is_over = !self.observed.is_early && self.observed.clock_ms.saturating_sub(since_ms) >= RECOVERY_MS;
+        (!is_over).then_some(Assessment::Wait)
     }
 
     /// While the servers have just started, no node is late: it may have finished long ago.
@@ -164,11 +188,11 @@ impl Assessor<'_> {
                 continue;
             }
             let has_failed = standings.iter().any(|standing| matches!(standing, Standing::Failed(_)));
-            if self.is_late() || (has_failed && !standings.contains(&Standing::Down)) {
+            lack = self.patience();
+            if lack.is_none() || (has_failed && !standings.contains(&Standing::Down)) {
                 let cause = Cause::Unproven { ring: self.rollout.rings[0].name.clone(), service: duty.service.clone() };
                 return Some(Assessment::pin(cause, duty.subjects()));
             }
-            lack = Some(Assessment::Wait);
         }
         lack
     }
@@ -190,7 +214,13 @@ impl Assessor<'_> {
         down.retain(|service, _| !proven.contains(service));
         let service = down.by_service().next()?.0.to_owned();
         let cause = Cause::Unproven { ring: self.rollout.rings[newest].name.clone(), service };
-        Some(if self.is_late() { Assessment::pin(cause, down) } else { Assessment::Wait })
+        Some(self.patience().unwrap_or_else(|| Assessment::pin(cause, down)))
+    }
+
+    /// A default ring holds only if it has restarted a service, and another ring follows.
+    fn needs_hold(&self) -> bool {
+        let has_restarted = self.in_ring(self.rollout.newest()).any(|(_, seen)| seen.has_restarted);
+        !self.rollout.has_default_rings || (has_restarted && !self.rollout.is_in_last_ring())
     }
 
     fn hold(&self) -> Assessment {
@@ -199,7 +229,9 @@ impl Assessor<'_> {
         if ring.hold_ms == 0 || self.rollout.subjects().nodes().is_disjoint(&ring.nodes) {
             return Assessment::Pass;
         }
-        let Some(end_ms) = self.rollout.hold_end_ms() else { return Assessment::Hold };
+        let Some(end_ms) = self.rollout.hold_end_ms() else {
+            return if self.needs_hold() { Assessment::Hold } else { Assessment::Pass };
+        };
         // The last report of a node that has gone says nothing about the hold. Soon it returns, or is silent.
         let has_gone = |(node, seen): (&NodeName, &Observation)| {
             self.observed.nodes[node].is_disconnected()

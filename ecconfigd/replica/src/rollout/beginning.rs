@@ -1,4 +1,4 @@
-//! How a rollout begins: which stops it takes along, which commits join the others, and who is in its rings. All of it blocks.
+//! How a rollout begins: which stops it takes along, and which commits join the others. All of it blocks.
 
 use std::collections::BTreeSet;
 
@@ -12,10 +12,8 @@ use super::observation::Observed;
 use super::pinning::hold;
 use super::step::MayKeep;
 use super::subcluster::Subcluster;
-use super::{plan, proof};
 use crate::entry::{Cause, Change, Heads, NodeName, Rollout, Stop, oldest};
 use crate::error::Result;
-use crate::revisions::trees;
 
 impl Subcluster<'_> {
     /// Begins the rollout of the newest revisions, in the place of the running one if there is one. Without a subject it ends
@@ -55,15 +53,11 @@ impl Subcluster<'_> {
             return self.finish();
         }
 
+        let last = self.note_constraints(&mut rollout)?;
         excuses::note(&mut rollout, self.view, observed, failed_probes, replaced.as_ref());
         let mut first = rollout.required.clone();
         first.extend(replaced.iter().flat_map(|earlier| earlier.rings[0].nodes.iter().cloned()));
-        let traits = trees::traits(self.view, self.name, &self.stable)?;
-        rollout.rings = plan::rings(policy, &traits, &rollout, &first);
-        let last = rollout.rings.len() - 1;
-        let unplaced = &self.nodes_without_services(observed) - &rollout.subjects().nodes();
-        plan::move_to(&mut rollout.rings, last, &unplaced);
-        proof::fill_first_ring(&mut rollout, observed, &self.importance()?);
+        self.form_rings(&mut rollout, policy, observed, &first, &last)?;
         self.record.running = Some(rollout);
         Ok(())
     }
@@ -74,28 +68,6 @@ impl Subcluster<'_> {
         let is_unknown =
             |node: &NodeName| observed.nodes.get(node).is_some_and(|seen| seen.health() == NodeHealth::Unknown);
         rollout.subjects().nodes().iter().any(is_unknown)
-    }
-
-    /// The members of DuraVIP agree on one document and on who they are, so their working copies are subjects together.
-    /// Returns them.
-    pub(super) fn add_members(&self, changes: &mut [Change], to: &Heads) -> Result<BTreeSet<NodeName>> {
-        if changes.is_empty() {
-            return Ok(BTreeSet::new());
-        }
-        let members = trees::changed_members(self.view, self.name, &self.stable, to)?;
-        let own = self.nodes().into_iter().map(|node| &node.name);
-        let together: BTreeSet<NodeName> = own.filter(|name| members.contains(*name)).cloned().collect();
-        let has_member = |change: &Change| together.iter().any(|node| change.subjects.contains(WORKING_COPY, node));
-        // No plan shows who is a member. That is in `global`.
-        let is_shown = changes.iter().any(has_member);
-        for change in changes {
-            let is_cause =
-                if is_shown { has_member(change) } else { change.revisions.iter().any(|(repo, _)| repo.is_global()) };
-            if is_cause {
-                change.subjects.extend(together.iter().map(|node| (WORKING_COPY, node)));
-            }
-        }
-        Ok(together)
     }
 
     /// Takes stops into the rollout, and moves the changes that are tied to any other into that stop.

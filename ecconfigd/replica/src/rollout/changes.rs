@@ -30,6 +30,7 @@ impl Subcluster<'_> {
         let nodes = self.nodes();
         let lasting_paths = changed_paths(self.view, from, to)?;
         let lasting = self.subjects_between(&nodes, from, to)?;
+        let counts_readers = self.counts_readers()?;
         let mut changes = Vec::new();
         for (revisions, commit) in &of_people {
             let mut change = Change { revisions: revisions.clone(), ..Change::default() };
@@ -37,17 +38,23 @@ impl Subcluster<'_> {
             change.subjects =
                 if is_all { lasting.clone() } else { self.subjects_between(&nodes, &commit.before, &commit.after)? };
             let paths = changed_paths(self.view, &commit.before, &commit.after)?;
-            if change.subjects.is_empty() {
+            if change.subjects.is_empty() && counts_readers {
                 change.subjects = self.readers(&nodes, (from, to), &(&paths & &lasting_paths))?;
             } else {
                 change.subjects.retain(|service, node| lasting.contains(service, node));
-                if commit.after != *to {
+                if commit.after != *to && !change.subjects.is_empty() {
                     change.hidden = self.hidden(&change.subjects, &commit.before, to, &paths)?;
                 }
             }
             changes.push(change);
         }
         Ok(changes)
+    }
+
+    /// Whether a file that no service uses changes the working copies in which some program may read it. A policy asks for that,
+    /// and so does a commit that has to be rolled back unless it is confirmed.
+    pub(super) fn counts_readers(&self) -> Result<bool> {
+        Ok(!self.record.unconfirmed.is_empty() || trees::policy_at(self.view, self.name, &self.stable)?.is_some())
     }
 
     fn commits_of_people(&self, from: &Heads, to: &Heads) -> Result<Vec<(Revisions, Commit)>> {
@@ -125,7 +132,7 @@ impl Subcluster<'_> {
         nodes
     }
 
-    fn paths_of(&self, revisions: &Revisions) -> Result<Paths> {
+    pub(super) fn paths_of(&self, revisions: &Revisions) -> Result<Paths> {
         let mut paths = Paths::new();
         for (repo, revision) in revisions.iter().filter(|(repo, _)| self.follows(repo)) {
             let Some(record) = self.state.revision(repo, *revision)? else { continue };

@@ -130,8 +130,10 @@ pub(super) fn underlying<'a>(
     repo: &RepoName,
     revision: u64,
 ) -> Option<&'a Confirmation> {
-    let mut all = view.rollouts.get(subcluster)?.waiting();
-    all.find(|confirmation| !confirmation.is_of(repo, revision) && confirmation.fallback.holds(repo, revision))
+    let record = view.rollouts.get(subcluster)?;
+    let own = record.waiting().find(|confirmation| confirmation.is_of(repo, revision));
+    let mut others = record.waiting().filter(|confirmation| !confirmation.is_of(repo, revision));
+    others.find(|other| other.fallback.holds(repo, revision) && !own.is_some_and(|own| builds_on(own, other)))
 }
 
 /// How long a revision may still wait for its confirmation.
@@ -202,7 +204,7 @@ pub(crate) fn confirm(state: &State, view: &View, found: &Confirmation) -> Resul
         is_sent |= subcluster.has_sent(&found.revisions);
         let is_confirmed = |other: &mut Confirmation| other.revisions == found.revisions || builds_on(found, other);
         kept.extend(subcluster.record.unconfirmed.extract_if(.., is_confirmed).flat_map(|other| other.revisions));
-        ops.extend(subcluster.into_ops()?);
+        ops.extend(subcluster.into_changes());
     }
     if !is_sent {
         return Err(Error::NotPossible(format!("no node has {} yet; confirm it when it has arrived", describe(found))));

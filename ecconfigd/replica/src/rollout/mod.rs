@@ -1,7 +1,7 @@
 //! Rollouts: new revisions reach the nodes of a subcluster ring by ring, and what fails is pinned to its last good revisions.
 //!
-//! A subcluster has rollouts while it has a policy (`.rollout.toml`), a stop, or a commit that waits for its confirmation. One
-//! rollout at a time takes it from its *stable* revisions to the newest, and what is committed meanwhile is the next one.
+//! Every change is a rollout. One at a time takes a subcluster from its *stable* revisions to the newest, and what is committed
+//! meanwhile is the next one. The rings are those of `.rollout.toml`, or else the first node, half of the others, and the rest.
 //! [`next`] returns what the leader has to do. It knows no clock and no network, so a simulation can drive it;
 //! [`crate::steering`] does so in service.
 //!
@@ -26,6 +26,7 @@ mod doubts;
 mod excuses;
 mod observation;
 mod operator;
+mod ordering;
 mod own_commits;
 mod pinning;
 mod plan;
@@ -45,5 +46,5 @@ pub(crate) use observation::observe;
 pub(crate) use operator::{Aborted, abort, pause, promote, resume, retry, skip_holds};
 pub(crate) use pools::has_fetched_change;
 pub(crate) use status::{Figures, stages, stops};
-pub(crate) use step::{Work, adopt, begin_policy, is_about_to_begin, is_about_to_compare, is_due, needs_nodes, next};
+pub(crate) use step::{Work, is_about_to_begin, is_about_to_compare, is_due, needs_nodes, next};
 pub(crate) use timers::{assignment, stable_assignment};

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use ec_wire::actions::Verb;
 use ec_wire::changes::WORKING_COPY;
 use ec_wire::report::Report;
 use ec_wire::{FailureCause, NodeHealth, ServiceHealth, Target};
@@ -91,6 +92,8 @@ pub(super) struct Observation {
     pub(super) standings: BTreeMap<String, Standing>,
     /// When it was last back after an absence, if its ring tests the change.
     pub(super) back_clock_ms: Option<u64>,
+    /// The change has restarted one of its services.
+    pub(super) has_restarted: bool,
 }
 
 impl Observation {
@@ -173,7 +176,14 @@ impl Case<'_> {
             standings.insert(subject.name().to_owned(), self.standing(subject.name(), outcome));
         }
         let absences = verdict::absences(&self.seen.evidence, self.change).filter(|_| self.change.is_tested);
-        Observation { standings, back_clock_ms: absences.map(|absence| absence.back_clock_ms).max() }
+        let back_clock_ms = absences.map(|absence| absence.back_clock_ms).max();
+        Observation { standings, back_clock_ms, has_restarted: self.has_restarted() }
+    }
+
+    fn has_restarted(&self) -> bool {
+        let Some(update) = self.seen.evidence.update() else { return false };
+        let is_its = self.rollout.revisions().iter().any(|(repo, revision)| update.brings(repo.as_str(), *revision));
+        is_its && update.actions.iter().any(|action| action.verb == Verb::Restart)
     }
 
     fn standing(&self, service: &str, outcome: &Outcome) -> Standing {
@@ -208,7 +218,7 @@ fn is_of_program(failure: &Failure) -> bool {
     failure.cause.is_none() && failure.service.as_deref() == Some(WORKING_COPY)
 }
 
-/// What the nodes of subclusters with rollouts report. Blocks.
+/// What the nodes of the subclusters report in which something is on its way. Blocks.
 pub(crate) fn observe(state: &State, view: &View, contacts: impl FnOnce() -> Contacts) -> Result<Observed> {
     let mut observed = Observed { clock_ms: view.clock_now_ms(), ..Observed::default() };
     for node in view.nodes.values() {
@@ -219,13 +229,13 @@ pub(crate) fn observe(state: &State, view: &View, contacts: impl FnOnce() -> Con
             *since_ms = ahead.held_time_ms.min(*since_ms);
         }
     }
-    if !needs_nodes(view) {
+    let busy: BTreeSet<&RepoName> = view.rollouts.keys().filter(|name| needs_nodes(view, name)).collect();
+    if busy.is_empty() {
         return Ok(observed);
     }
-    let has_rollouts =
-        |node: &NodeName| view.nodes.get(node).is_some_and(|record| view.rollouts.contains_key(&record.subcluster));
+    let is_wanted = |node: &NodeName| view.nodes.get(node).is_some_and(|record| busy.contains(&record.subcluster));
     let mut reports: BTreeMap<NodeName, Vec<Report>> = BTreeMap::new();
-    for record in state.all_reports()?.into_iter().filter(|record| has_rollouts(&record.node)) {
+    for record in state.all_reports()?.into_iter().filter(|record| is_wanted(&record.node)) {
         if let Some(mut report) = Report::from_stored(&record.json) {
             // Its time is that of a wall clock, by which nothing is decided.
             report.progress.time = None;
@@ -235,7 +245,7 @@ pub(crate) fn observe(state: &State, view: &View, contacts: impl FnOnce() -> Con
     // After the reports. With older contacts, a node that has just arrived would seem to have fallen silent with the change.
     let contacts = contacts();
     observed.is_early = contacts.uncertain.is_some();
-    for node in view.nodes.values().filter(|node| view.rollouts.contains_key(&node.subcluster)) {
+    for node in view.nodes.values().filter(|node| busy.contains(&node.subcluster)) {
         let reports = reports.remove(&node.name).unwrap_or_default();
         let evidence = NodeEvidence::new(&node.name, &reports, &contacts, Timestamp::UNIX_EPOCH);
         let cause = evidence.failure().map(|failure| failure.cause);

@@ -4,6 +4,8 @@
 
 use std::collections::BTreeMap;
 
+use ec_wire::RetryRequest;
+
 use super::confirm;
 use super::subcluster::{Subcluster, revision_in};
 use crate::entry::{Cause, Op, RepoName, Revisions, Rollout, Stop};
@@ -22,11 +24,11 @@ fn concerns(repo: &RepoName, subcluster: &RepoName, revisions: &Revisions) -> bo
 /// Changes the running rollouts of a repository. A command that changes nothing still has its operation, so that it succeeds.
 fn change_running(state: &State, view: &View, repo: &RepoName, change: impl Fn(&mut Rollout)) -> Vec<Op> {
     let mut ops = Vec::new();
-    for Subcluster { name, stable, mut record, .. } in Subcluster::all(state, view, view.clock_now_ms()) {
-        if let Some(rollout) = record.running.as_mut().filter(|rollout| concerns(repo, name, &rollout.revisions())) {
+    for mut subcluster in Subcluster::all(state, view, view.clock_now_ms()) {
+        let name = subcluster.name;
+        if let Some(rollout) = subcluster.record.running.as_mut().filter(|one| concerns(repo, name, &one.revisions())) {
             change(rollout);
-            let expected = record.version;
-            ops.push(Op::SetRollouts { subcluster: name.clone(), expected, record: Some(Box::new(record)), stable });
+            ops.extend(subcluster.into_ops());
         }
     }
     ops
@@ -63,25 +65,30 @@ pub(crate) fn skip_holds(state: &State, view: &View, repo: &RepoName, revision: 
     })
 }
 
-/// Has the next rollout take the stops of a repository along, or only those with a service. Also returns their revisions.
-pub(crate) fn retry(state: &State, view: &View, repo: &RepoName, service: Option<&str>) -> (Vec<Op>, Revisions) {
+/// Has the next rollout take the stops of a repository along that a request selects. Also returns their revisions.
+pub(crate) fn retry(state: &State, view: &View, repo: &RepoName, request: &RetryRequest) -> (Vec<Op>, Revisions) {
     let mut ops = Vec::new();
     let mut revisions = Revisions::new();
-    for Subcluster { name, stable, mut record, .. } in Subcluster::all(state, view, view.clock_now_ms()) {
+    for mut subcluster in Subcluster::all(state, view, view.clock_now_ms()) {
         let mut is_meant = false;
-        for stop in record.stops.iter_mut().filter(|stop| concerns(repo, name, &stop.revisions)) {
-            if service.is_none_or(|service| stop.pins.iter().any(|(pinned, ..)| pinned == service)) {
+        for stop in &mut subcluster.record.stops {
+            if concerns(repo, subcluster.name, &stop.revisions) && selects(request, stop) {
                 stop.is_retried = true;
                 is_meant = true;
                 revisions.extend(stop.revisions.iter().cloned());
             }
         }
         if is_meant {
-            let expected = record.version;
-            ops.push(Op::SetRollouts { subcluster: name.clone(), expected, record: Some(Box::new(record)), stable });
+            ops.extend(subcluster.into_ops());
         }
     }
     (ops, revisions)
+}
+
+fn selects(RetryRequest { service, node }: &RetryRequest, stop: &Stop) -> bool {
+    let is_pinned = |service: &String| stop.pins.iter().any(|(pinned, ..)| pinned == service);
+    let has_failed = |node: &String| stop.failures.iter().any(|failure| failure.node.as_str() == node);
+    service.as_ref().is_none_or(is_pinned) && node.as_ref().is_none_or(has_failed)
 }
 
 /// Pins a revision that waits for its confirmation or has not passed all rings. Without a revision, that is what the running
@@ -109,7 +116,7 @@ pub(crate) fn abort(
         if subcluster.has_changed() {
             let after = subcluster.record.stops.iter().flat_map(|stop| &stop.revisions);
             pinned.extend(after.filter(|one| named.contains(*one) || !before.contains(*one)).cloned());
-            ops.extend(subcluster.into_ops()?);
+            ops.extend(subcluster.into_ops());
         }
     }
     let mut aborted = Aborted::new();

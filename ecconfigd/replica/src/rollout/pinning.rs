@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use ec_wire::NodeHealth;
-use ec_wire::changes::WORKING_COPY;
 
 use super::changes::take_tied;
 use super::observation::Observed;
@@ -50,7 +49,7 @@ impl Subcluster<'_> {
             }
             let subjects: Subjects = tied.iter().flat_map(|change| change.subjects.iter()).collect();
             touched.extend(subjects.nodes().into_iter().filter(|node| rollout.has_reached(node)));
-            is_at_once |= rollout.together.iter().any(|member| subjects.contains(WORKING_COPY, member));
+            is_at_once |= rollout.together.intersects(&subjects);
             hold(&mut stop, &tied, &self.stable, &rollout.known);
             // They may not have the change yet, and must not get it now.
             first.extend(rollout.excused.nodes());
@@ -58,6 +57,7 @@ impl Subcluster<'_> {
         if extent == Extent::FailedNodes {
             stop.spread.clone_from(&stop.revisions);
         }
+        stop.reached.extend(touched.iter().cloned());
         stop.returning = returning(touched, &first, is_at_once, self.clock_ms);
         self.add_stop(stop);
         self.go_on()
@@ -208,6 +208,7 @@ pub(super) fn hold(stop: &mut Stop, changes: &[Change], stable: &Heads, known: &
         }
         if let Some(taken) = &change.stop {
             stop.pins.merge(&taken.pins);
+            stop.reached.extend(taken.reached.iter().cloned());
             stop.spread.extend(taken.spread.iter().cloned());
         }
         stop.revisions.extend(change.revisions.iter().cloned());
@@ -257,6 +258,7 @@ fn merged(older: Stop, newer: Stop) -> Stop {
     kept.pins.merge(&other.pins);
     kept.revisions.extend(other.revisions);
     kept.suspects.extend(other.suspects);
+    kept.reached.extend(other.reached);
     kept.spread = spread;
     kept.is_retried = false;
     // No node that has its pins may lose them, so all roll back now.

@@ -10,23 +10,32 @@ use crate::revisions::trees::Traits;
 
 /// The ring for nodes that the policy does not mention.
 const OTHERS: &str = "others";
+/// Finds a program that ends soon after its restart.
+const DEFAULT_HOLD_MS: u64 = 10_000;
 
 /// Distributes the affected nodes of a rollout. Rings may be empty, because the first may still borrow nodes.
 ///
-/// The nodes in `first` go first, and those with an excused subject last. The members of DuraVIP are in the last ring with one
-/// of them, so that the other nodes have tried the revisions before.
+/// The nodes in `first` go first, and those in `last` or with an excused subject last. Subjects that change together are in the
+/// last ring with one of them, so that the other nodes have tried the revisions before.
 pub(super) fn rings(
     policy: Option<&RolloutPolicy>,
     nodes: &BTreeMap<NodeName, Traits>,
     rollout: &Rollout,
     first: &BTreeSet<NodeName>,
+    last: &BTreeSet<NodeName>,
 ) -> Vec<Ring> {
     let affected = rollout.subjects().nodes();
-    let mut rings = of_policy(policy, nodes);
-    let last = rings.len() - 1;
-    move_to(&mut rings, last, &rollout.excused.nodes());
+    let mut rings = match policy {
+        Some(policy) => of_policy(policy, nodes),
+        None => vec![
+            Ring { hold_ms: DEFAULT_HOLD_MS, ..default_ring("first", BTreeSet::new()) },
+            default_ring("rest", affected.clone()),
+        ],
+    };
+    let end = rings.len() - 1;
+    move_to(&mut rings, end, &(&rollout.excused.nodes() | last));
     move_to(&mut rings, 0, first);
-    let together = &rollout.together & &affected;
+    let together = &rollout.together.nodes() & &affected;
     if let Some(at) = rings.iter().rposition(|ring| !ring.nodes.is_disjoint(&together)) {
         move_to(&mut rings, at, &together);
     }
@@ -36,6 +45,35 @@ pub(super) fn rings(
     rings
 }
 
+/// Puts a ring between the two default ones, with half of the nodes that each service has left. `candidates` may be in it, and
+/// are in the order of preference.
+pub(super) fn insert_half(rollout: &mut Rollout, candidates: &[NodeName]) {
+    let mut left = rollout.subjects();
+    left.retain(|_, node| candidates.contains(node));
+    let mut free: BTreeMap<&str, usize> =
+        left.by_service().map(|(service, nodes)| (service, nodes.len() / 2)).collect();
+    let mut half = BTreeSet::new();
+    for node in candidates {
+        let services: Vec<&str> = left.on(node).collect();
+        if !services.is_empty() && services.iter().all(|service| free[service] > 0) {
+            for service in services {
+                free.insert(service, free[service] - 1);
+            }
+            half.insert(node.clone());
+        }
+    }
+    if !half.is_empty() {
+        rollout.rings.insert(1, default_ring("half", BTreeSet::new()));
+        move_to(&mut rollout.rings, 1, &half);
+    }
+}
+
+/// Its timeout is only for a node that reboots.
+fn default_ring(name: &str, nodes: BTreeSet<NodeName>) -> Ring {
+    let timeout_ms = DEFAULT_TIMEOUT.as_millis();
+    Ring { name: name.to_owned(), nodes, hold_ms: 0, timeout_ms, max_failed: 0, is_promoted: false }
+}
+
 pub(super) fn move_to(rings: &mut [Ring], at: usize, nodes: &BTreeSet<NodeName>) {
     for ring in &mut *rings {
         ring.nodes.retain(|node| !nodes.contains(node));
@@ -43,12 +81,11 @@ pub(super) fn move_to(rings: &mut [Ring], at: usize, nodes: &BTreeSet<NodeName>)
     rings[at].nodes.extend(nodes.iter().cloned());
 }
 
-/// Distributes all nodes, so that a node is in the same ring whatever changes. Without a policy there is one ring.
-pub(super) fn of_policy(policy: Option<&RolloutPolicy>, nodes: &BTreeMap<NodeName, Traits>) -> Vec<Ring> {
+/// Distributes all nodes, so that a node is in the same ring whatever changes.
+fn of_policy(policy: &RolloutPolicy, nodes: &BTreeMap<NodeName, Traits>) -> Vec<Ring> {
     let mut left: BTreeSet<&NodeName> = nodes.keys().collect();
-    let wanted = policy.map_or(&[][..], |policy| &policy.rings);
     let mut rings = Vec::new();
-    for ring in wanted {
+    for ring in &policy.rings {
         let chosen = choose(ring, nodes, &left);
         for node in &chosen {
             left.remove(*node);
@@ -62,14 +99,10 @@ pub(super) fn of_policy(policy: Option<&RolloutPolicy>, nodes: &BTreeMap<NodeNam
             is_promoted: false,
         });
     }
-    if wanted.last().is_some_and(rollout_policy::Ring::is_rest) {
+    if policy.rings.last().is_some_and(rollout_policy::Ring::is_rest) {
         return rings;
     }
-    let name = match rings.as_slice() {
-        [] => "all",
-        named if named.iter().any(|ring| ring.name == OTHERS) => "all-others",
-        _ => OTHERS,
-    };
+    let name = if rings.iter().any(|ring| ring.name == OTHERS) { "all-others" } else { OTHERS };
     rings.push(Ring {
         name: name.to_owned(),
         nodes: left.into_iter().cloned().collect(),
@@ -131,7 +164,7 @@ mod tests {
         };
         let nodes = (0..10).map(|number| (node(number), traits(number))).collect();
         let policy = RolloutPolicy::parse(policy.as_bytes()).unwrap();
-        let rings = rings(Some(&policy), &nodes, rollout, &first.iter().copied().map(node).collect());
+        let rings = rings(Some(&policy), &nodes, rollout, &first.iter().copied().map(node).collect(), &BTreeSet::new());
         let numbers = |ring: &Ring| ring.nodes.iter().map(|node| &node.as_str()[2..]).collect::<String>();
         rings
             .iter()
@@ -182,7 +215,10 @@ mod tests {
 
     #[test]
     fn members_of_duravip_share_a_ring() {
-        let with = |members: [usize; 2]| Rollout { together: members.map(node).into(), ..affecting(10) };
+        let with = |members: [usize; 2]| Rollout {
+            together: members.map(node).iter().map(|member| ("web", member)).collect(),
+            ..affecting(10)
+        };
         assert_eq!(planned(TWO_RINGS, &with([1, 2]), &[]), ["a: 5", "b: 126", "others: 034789"]);
         assert_eq!(planned(TWO_RINGS, &with([1, 9]), &[]), ["a: 5", "b: 26", "others: 0134789"]);
     }

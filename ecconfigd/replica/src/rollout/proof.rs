@@ -13,8 +13,15 @@ use crate::entry::{NodeKind, NodeName, Rollout, Subjects};
 use crate::error::Result;
 use crate::revisions::trees;
 
-/// Whether a node runs a server, and whether it may own a virtual address. The least important node is borrowed.
-pub(super) type Importance = BTreeMap<NodeName, (bool, bool)>;
+pub(super) type Importance = BTreeMap<NodeName, Roles>;
+
+/// What depends on a node. The least important node is borrowed.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Roles {
+    is_in_pool: bool,
+    pub(super) may_own_address: bool,
+    is_server: bool,
+}
 
 /// One commit's change of one service, which nodes of later rings are going to load.
 pub(super) struct Duty {
@@ -33,7 +40,7 @@ impl Duty {
     }
 
     fn borrowable<'a>(&'a self, rollout: &'a Rollout) -> impl Iterator<Item = &'a NodeName> {
-        self.nodes.iter().filter(|node| rollout.ring_of(node) > 0 && !rollout.together.contains(*node))
+        self.nodes.iter().filter(|node| rollout.ring_of(node) > 0 && rollout.together.on(node).next().is_none())
     }
 }
 
@@ -120,8 +127,13 @@ impl Subcluster<'_> {
         let cluster = trees::cluster_at(self.view, &self.stable)?;
         let mut importance = Importance::new();
         for node in self.nodes() {
-            let may_own = cluster.nodes.get(node.name.as_str()).is_some_and(|entry| entry.duravip && !entry.witness);
-            importance.insert(node.name.clone(), (node.kind == NodeKind::Server, may_own));
+            let may_own_address =
+                cluster.nodes.get(node.name.as_str()).is_some_and(|entry| entry.duravip && !entry.witness);
+            let is_in_pool = self.view.pool_members.contains_key(&node.name);
+            importance.insert(
+                node.name.clone(),
+                Roles { is_in_pool, may_own_address, is_server: node.kind == NodeKind::Server },
+            );
         }
         Ok(importance)
     }

@@ -10,14 +10,14 @@ use ec_wire::{RolloutRing, RolloutStage, StopCause, SubclusterRollout};
 
 use super::confirm::{describe, underlying, waiting_in};
 use super::subcluster::revision_in;
+use crate::ahead::AheadRecord;
 use crate::entry::{Cause, NodeName, RepoName, Revisions, Rollout, Stop, oldest};
 use crate::error::Result;
 use crate::revisions::history::why_reverted;
 use crate::revisions::undoing::{not_undone, why_undone};
 use crate::state::{State, View};
 
-/// The state of a revision in the subclusters that get it: in those with rollouts, and in all if it is one of `global`, or was
-/// reverted or replaced.
+/// The state of a revision in the subclusters that get it.
 pub(crate) fn stages(
     state: &State,
     view: &View,
@@ -32,15 +32,32 @@ pub(crate) fn stages(
     let mut stages = BTreeMap::new();
     for name in view.targets.keys().filter(|name| repo.is_global() || *name == repo) {
         let case = Case { state, view, name, repo, revision };
-        let stage = match &reverted {
+        let mut stage = match &reverted {
             Some(why) => case.stage(RolloutStage::Reverted, Some(why.clone())),
             None => case.unreverted()?,
         };
-        if repo.is_global() || !stage.at_once || stage.state != RolloutStage::Done {
-            stages.insert(name.clone(), stage);
+        if stage.state.is_underway()
+            && let Some(node) = held_node(state, view, name)?
+        {
+            stage.halted = true;
+            stage.reason = Some(format!("{node} is ahead of the servers until `eccfg cluster new-epoch`"));
         }
+        stages.insert(name.clone(), stage);
     }
     Ok(stages)
+}
+
+/// Returns a node that waits for a new epoch. No rollout of its subcluster goes on meanwhile.
+fn held_node<'v>(state: &State, view: &'v View, subcluster: &RepoName) -> Result<Option<&'v NodeName>> {
+    if view.rollout(subcluster).is_none() {
+        return Ok(None);
+    }
+    for node in view.nodes.values().filter(|node| node.subcluster == *subcluster) {
+        if AheadRecord::parse(state.report(&node.name, AheadRecord::NAME)?).is_held(view.epoch()) {
+            return Ok(Some(&node.name));
+        }
+    }
+    Ok(None)
 }
 
 /// A revision in one subcluster.
@@ -54,9 +71,17 @@ struct Case<'a> {
 
 impl Case<'_> {
     fn stage(&self, state: RolloutStage, reason: Option<String>) -> SubclusterRollout {
-        let at_once = !self.view.rollouts.contains_key(self.name);
+        let halted = state.is_underway() && self.is_halted();
         let unconfirmed_base = underlying(self.view, self.name, self.repo, self.revision).map(describe);
-        SubclusterRollout { reason, at_once, unconfirmed_base, ..SubclusterRollout::new(self.name.to_string(), state) }
+        SubclusterRollout { reason, halted, unconfirmed_base, ..SubclusterRollout::new(self.name.to_string(), state) }
+    }
+
+    /// A queued revert ends the rollout that it undoes, even a paused one. The leader first has to compare it.
+    fn is_halted(&self) -> bool {
+        let is_paused = |rollout: &Rollout| {
+            rollout.paused_by.is_some() && self.revision <= revision_in(&rollout.compared, self.repo)
+        };
+        self.view.rollout(self.name).is_some_and(is_paused) || !self.view.frozen(self.name).is_empty()
     }
 
     fn unreverted(&self) -> Result<SubclusterRollout> {
@@ -65,7 +90,7 @@ impl Case<'_> {
             if stop.is_retried {
                 return self.waiting();
             }
-            let shown = shown(self.state, self.view, self.name, stop, stop.reason())?;
+            let shown = shown(self.state, self.view, self.name, stop, true)?;
             return Ok(SubclusterRollout {
                 stop: Some(shown),
                 ..self.stage(RolloutStage::Stopped, Some(stop.reason()))
@@ -84,21 +109,10 @@ impl Case<'_> {
         let is_stable = self.revision <= revision_in(&self.view.targets[self.name].record.repos, self.repo);
         match self.view.rollout(self.name) {
             Some(rollout) if rollout.revisions().contains(&(self.repo.clone(), self.revision)) => self.running(rollout),
-            _ if is_stable => Ok(self.done()),
+            _ if is_stable => Ok(self.stage(RolloutStage::Done, None)),
             Some(rollout) if self.revision <= revision_in(&rollout.to, self.repo) => self.running(rollout),
             _ => self.waiting(),
         }
-    }
-
-    fn done(&self) -> SubclusterRollout {
-        let mut stage = self.stage(RolloutStage::Done, None);
-        if stage.at_once {
-            let nodes = self.view.nodes.values().filter(|node| node.subcluster == *self.name);
-            let nodes = nodes.map(|node| node.name.to_string()).collect();
-            stage.rings =
-                vec![RolloutRing { name: "all".into(), reached: true, hold: HumanDuration::default(), nodes }];
-        }
-        stage
     }
 
     fn running(&self, rollout: &Rollout) -> Result<SubclusterRollout> {
@@ -110,7 +124,7 @@ impl Case<'_> {
             stage.rings.push(RolloutRing {
                 name: ring.name.clone(),
                 reached: at <= rollout.newest(),
-                hold: HumanDuration::from_millis(ring.hold_ms),
+                hold: HumanDuration::from_millis(rollout.hold_ms(at)),
                 nodes: ring.nodes.iter().map(ToString::to_string).collect(),
             });
         }
@@ -135,7 +149,7 @@ impl Case<'_> {
             // Until the leader has compared it, the revision may restart that rollout.
             if self.revision <= revision_in(&rollout.compared, self.repo) {
                 stage.running = commits(self.state, &revisions)?;
-                let whole_hold = HumanDuration::from_millis(rollout.rings[rollout.newest()].hold_ms);
+                let whole_hold = HumanDuration::from_millis(rollout.hold_ms(rollout.newest()));
                 stage.ahead_hold_left =
                     rollout.paused_by.is_none().then(|| self.hold_left(rollout).unwrap_or(whole_hold));
             }
@@ -182,13 +196,13 @@ pub(crate) fn stops(state: &State, view: &View, may_quote: impl Fn(&RepoName) ->
     let mut all = Vec::new();
     for (name, record) in view.rollouts.iter() {
         for stop in &record.stops {
-            all.push(shown(state, view, name, stop, if may_quote(name) { stop.reason() } else { stop.summary() })?);
+            all.push(shown(state, view, name, stop, may_quote(name))?);
         }
     }
     Ok(all)
 }
 
-fn shown(state: &State, view: &View, subcluster: &RepoName, stop: &Stop, reason: String) -> Result<ec_wire::Stop> {
+fn shown(state: &State, view: &View, subcluster: &RepoName, stop: &Stop, may_quote: bool) -> Result<ec_wire::Stop> {
     let commits = commits(state, &stop.revisions)?;
     let suspect = stop.suspects.last().or(stop.revisions.last());
     let is_suspect = |commit: &&RunningCommit| {
@@ -209,8 +223,13 @@ fn shown(state: &State, view: &View, subcluster: &RepoName, stop: &Stop, reason:
         revision,
         author,
         cause,
-        reason,
+        reason: if may_quote { stop.reason() } else { stop.summary() },
+        output: match stop.failures.first() {
+            Some(failure) if may_quote => failure.output.clone(),
+            _ => String::new(),
+        },
         failed: stop.failures.iter().map(|failure| failure.node.to_string()).collect(),
+        untouched: (&stop.pins.subjects().nodes() - &stop.reached).iter().map(ToString::to_string).collect(),
         pinned: describe_pins(stop),
         remedy: remedy(state, view, subcluster, stop)?,
         commits,
@@ -228,13 +247,12 @@ fn remedy(state: &State, view: &View, subcluster: &RepoName, stop: &Stop) -> Res
     for (repo, revision) in not_undone(state, view, &stop.suspects)?.iter().rev() {
         reverts.push(format!("`eccfg revert --commit r{revision}{}`", option(repo)));
     }
-    Ok(match (&stop.cause, reverts.first()) {
-        (Cause::Reverted { .. }, _) => "the next rollout brings the revert".to_owned(),
-        (_, None) => format!("send the remaining changes with {retry}"),
-        (cause, _) if cause.needs_decision() => {
-            format!("run {}, or send the change again with {retry}", reverts.join(" and "))
-        }
-        (_, Some(revert)) => format!("commit a fix, or run {revert}; if the change is not the cause, run {retry}"),
+    let revert = reverts.join(" and ");
+    Ok(match &stop.cause {
+        Cause::Reverted { .. } => "the next rollout brings the revert".to_owned(),
+        _ if reverts.is_empty() => format!("send the remaining changes with {retry}"),
+        cause if cause.needs_decision() => format!("run {revert}, or send the change again with {retry}"),
+        _ => format!("commit a fix, or run {revert}; if the change is not the cause, run {retry}"),
     })
 }
 

@@ -1,19 +1,18 @@
 //! The leader's next step: what the records of rollouts have to become.
 
-use config_documents::schema::rollout_policy::{self, RolloutPolicy};
-use repos::{Change, Mode};
+use config_documents::schema::rollout_policy::RolloutPolicy;
 
 use super::assessment::{Assessment, Assessor};
 use super::excuses::{Baseline, Outages};
 use super::observation::{Observations, Observed};
+use super::proof;
 use super::subcluster::{Subcluster, revision_in};
-use super::{plan, proof};
 use crate::entry::{
     ActorRecord, AuditEvent, AuditOutcome, Author, Cause, Heads, NodeName, Op, RepoName, Revisions, RolloutsRecord,
     Stop, names_of,
 };
 use crate::error::Result;
-use crate::revisions::trees::{self, policy_at};
+use crate::revisions::trees::policy_at;
 use crate::revisions::undoing::undone_later;
 use crate::state::{State, View};
 
@@ -34,14 +33,13 @@ pub(crate) fn is_due(view: &View) -> bool {
     let has_work = |(name, record): (&RepoName, &std::sync::Arc<RolloutsRecord>)| {
         !record.unconfirmed.is_empty() || has_newcomer(view, name, record)
     };
-    needs_nodes(view) || view.rollouts.iter().any(has_work)
+    view.rollouts.keys().any(|name| needs_nodes(view, name)) || view.rollouts.iter().any(has_work)
 }
 
-/// Whether it depends on what the nodes report.
-pub(crate) fn needs_nodes(view: &View) -> bool {
-    let is_busy =
-        |record: &RolloutsRecord| record.running.is_some() || record.inherited.is_some() || is_returning(record);
-    view.rollouts.iter().any(|(name, record)| is_busy(record) || is_about_to_begin(view, name))
+/// Whether it depends on what the nodes of a subcluster report.
+pub(crate) fn needs_nodes(view: &View, name: &RepoName) -> bool {
+    let Some(record) = view.rollouts.get(name) else { return false };
+    record.running.is_some() || record.inherited.is_some() || is_returning(record) || is_about_to_begin(view, name)
 }
 
 /// Whether the leader is about to begin a rollout in a subcluster, as right after a commit.
@@ -78,7 +76,7 @@ pub(crate) fn next(state: &State, view: &View, observed: &Observed, may_keep: Ma
         }
         if subcluster.has_changed() {
             let recorded = subcluster.record_new_stops();
-            return Ok(Some(Work::Propose([subcluster.into_ops()?, recorded].concat())));
+            return Ok(Some(Work::Propose([subcluster.into_ops(), recorded].concat())));
         }
     }
     Ok(None)
@@ -135,23 +133,28 @@ impl Subcluster<'_> {
         }
 
         let policy = policy_at(self.view, self.name, &self.stable)?;
-        let unprobed = self.nodes_to_probe(policy.as_ref(), observed)?;
         match observed.baselines.get(self.name) {
             Some(Baseline::Probing) => {}
             Some(Baseline::Probed { failed }) => self.begin_if_known(policy.as_ref(), observed, failed, may_keep)?,
-            None if unprobed.is_empty() => self.begin_if_known(policy.as_ref(), observed, &Outages::new(), may_keep)?,
-            None => return Ok(Some(unprobed)),
+            None => {
+                self.begin_if_known(policy.as_ref(), observed, &Outages::new(), may_keep)?;
+                let unprobed = self.nodes_to_probe(observed);
+                if !unprobed.is_empty() {
+                    return Ok(Some(unprobed));
+                }
+            }
         }
         Ok(None)
     }
 
-    /// Those of the first ring probe their services without a request.
-    fn nodes_to_probe(&self, policy: Option<&RolloutPolicy>, observed: &Observed) -> Result<Vec<NodeName>> {
-        let rings = plan::of_policy(policy, &trees::traits(self.view, self.name, &self.stable)?);
+    /// Returns the nodes of the rollout that is about to begin. Those of its first ring probe their services without a request.
+    fn nodes_to_probe(&self, observed: &Observed) -> Vec<NodeName> {
+        let Some(rollout) = &self.record.running else { return Vec::new() };
         let is_able = |node: &NodeName| {
             observed.nodes.get(node).is_some_and(|seen| seen.passes_probes() && !seen.is_disconnected())
         };
-        Ok(rings.into_iter().skip(1).flat_map(|ring| ring.nodes).filter(is_able).collect())
+        let later = rollout.rings.iter().skip(1).flat_map(|ring| ring.nodes.iter().cloned());
+        later.chain(rollout.borrowed.nodes()).filter(is_able).collect()
     }
 
     fn begin_if_known(
@@ -197,6 +200,7 @@ impl Subcluster<'_> {
         } else {
             match assessment {
                 Assessment::Wait | Assessment::Pin(..) => {}
+                Assessment::Down => rollout.down_clock_ms = Some(self.clock_ms),
                 Assessment::Hold => rollout.healthy_clock_ms = Some(self.clock_ms),
                 Assessment::Pass if rollout.is_in_last_ring() => return self.finish(),
                 Assessment::Pass => {
@@ -249,33 +253,4 @@ impl Subcluster<'_> {
         }
         Ok(None)
     }
-}
-
-// ── the beginning of rollouts ──
-
-/// The operation with which a subcluster's rollouts begin, if a commit brings its first policy. It belongs to the
-/// entry of the commit: the next one already waits.
-pub(crate) fn begin_policy(view: &View, repo: &RepoName, changes: &[Change]) -> Option<Op> {
-    let is_policy = |change: &Change| {
-        change.path.as_bytes() == rollout_policy::FILE.as_bytes()
-            && matches!(change.new, Some((Mode::File | Mode::Exec, _)))
-    };
-    let is_new = !repo.is_global() && !view.rollouts.contains_key(repo);
-    (is_new && changes.iter().any(is_policy)).then(|| first(repo))
-}
-
-fn first(repo: &RepoName) -> Op {
-    Op::SetRollouts { subcluster: repo.clone(), expected: 0, record: Some(Box::default()), stable: Heads::new() }
-}
-
-/// Begins rollouts where the nodes have a policy from a copied repository.
-/// Blocks.
-pub(crate) fn adopt(view: &View) -> Result<Vec<Op>> {
-    let mut ops = Vec::new();
-    for (name, target) in view.targets.iter().filter(|(name, _)| !view.rollouts.contains_key(*name)) {
-        if policy_at(view, name, &target.record.repos)?.is_some() {
-            ops.push(first(name));
-        }
-    }
-    Ok(ops)
 }

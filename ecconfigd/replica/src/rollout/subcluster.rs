@@ -1,8 +1,6 @@
 //! A copy of a subcluster's rollouts, which the leader or an operator changes, and then proposes as a whole.
 
 use crate::entry::{Heads, Op, Replacement, RepoName, Revisions, RolloutsRecord};
-use crate::error::Result;
-use crate::revisions::trees::policy_at;
 use crate::state::{State, View};
 
 pub(super) struct Subcluster<'a> {
@@ -17,7 +15,7 @@ pub(super) struct Subcluster<'a> {
 }
 
 impl<'a> Subcluster<'a> {
-    /// Returns all subclusters with rollouts.
+    /// Returns all subclusters.
     pub(super) fn all(state: &'a State, view: &'a View, clock_ms: u64) -> impl Iterator<Item = Self> {
         view.rollouts.iter().map(move |(name, record)| Self {
             state,
@@ -48,20 +46,20 @@ impl<'a> Subcluster<'a> {
         self.record != *self.view.rollouts[self.name] || self.stable != self.view.targets[self.name].record.repos
     }
 
-    /// Returns the operations that store it. None if nothing has changed. Blocks.
-    pub(super) fn into_ops(self) -> Result<Vec<Op>> {
-        if !self.has_changed() {
-            return Ok(Vec::new());
-        }
+    /// Returns the operations that store it. None if nothing has changed.
+    pub(super) fn into_changes(self) -> Vec<Op> {
+        if self.has_changed() { self.into_ops() } else { Vec::new() }
+    }
+
+    pub(super) fn into_ops(self) -> Vec<Op> {
+        let subcluster = self.name;
         let expected = self.record.version;
-        let is_idle = self.record == RolloutsRecord { version: expected, ..RolloutsRecord::default() };
-        let ends = is_idle && self.stable == self.heads() && policy_at(self.view, self.name, &self.stable)?.is_none();
-        let record = if ends { None } else { Some(Box::new(self.record)) };
-        let mut ops = vec![Op::SetRollouts { subcluster: self.name.clone(), expected, record, stable: self.stable }];
+        let record = Box::new(self.record);
+        let mut ops = vec![Op::SetRollouts { subcluster: subcluster.clone(), expected, record, stable: self.stable }];
         for record in self.replacements {
-            ops.push(Op::PutReplacement { subcluster: self.name.clone(), record });
+            ops.push(Op::PutReplacement { subcluster: subcluster.clone(), record });
         }
-        Ok(ops)
+        ops
     }
 }
 

@@ -3,6 +3,7 @@
 
 mod cluster;
 mod decisions;
+mod default_rings;
 mod random;
 mod upgrade;
 

@@ -14,17 +14,14 @@ const PAUSED_HOLD_MS: u64 = 365 * 24 * 60 * 60 * 1000;
 /// The target of a node at a time of the cluster clock. The timers at 0 change only with the records.
 pub(crate) fn assignment(view: &View, subcluster: &RepoName, node: &NodeName, clock_ms: u64) -> Option<AgentTarget> {
     let target = view.targets_of(subcluster)?.of(node);
-    let mut timers = Timers::default();
-    if let Some(record) = view.rollouts.get(subcluster) {
-        timers.unconfirmed = unconfirmed(record, &target.record.repos, clock_ms);
-    }
+    let unconfirmed = unconfirmed(view.rollouts.get(subcluster)?, &target.record.repos, clock_ms);
+    let mut timers = Timers { unconfirmed, ..Timers::default() };
     if let Some(rollout) = view.rollout(subcluster).filter(|rollout| rollout.has_reached(node)) {
         timers.in_rings = true;
         let judged: BTreeSet<&str> = rollout.changes.iter().flat_map(|change| change.subjects.on(node)).collect();
         timers.judged = judged.into_iter().map(str::to_owned).collect();
-        if rollout.ring_of(node) == rollout.newest() {
-            timers.hold_ms = hold_left_ms(rollout, clock_ms);
-        }
+        let has_passed = rollout.ring_of(node) < rollout.newest();
+        timers.hold_ms = if has_passed { Some(0) } else { hold_left_ms(rollout, clock_ms) };
     }
     Some(AgentTarget { target: target.api(), timers })
 }
@@ -38,13 +35,11 @@ pub(crate) fn stable_assignment(
     clock_ms: u64,
 ) -> Option<AgentTarget> {
     let stable = view.targets.get(subcluster)?;
-    let mut timers = Timers::default();
-    if let Some(record) = view.rollouts.get(subcluster) {
-        if !pins_on(record.stops_in_force(false), node, &stable.record.repos).is_empty() {
-            return None;
-        }
-        timers.unconfirmed = unconfirmed(record, &stable.record.repos, clock_ms);
+    let record = view.rollouts.get(subcluster)?;
+    if !pins_on(record.stops_in_force(false), node, &stable.record.repos).is_empty() {
+        return None;
     }
+    let timers = Timers { unconfirmed: unconfirmed(record, &stable.record.repos, clock_ms), ..Timers::default() };
     Some(AgentTarget { target: stable.api(), timers })
 }
 
@@ -71,6 +66,6 @@ fn hold_left_ms(rollout: &Rollout, clock_ms: u64) -> Option<u64> {
     if let Some(end_ms) = rollout.hold_end_ms() {
         return Some(end_ms.saturating_sub(clock_ms));
     }
-    let hold_ms = rollout.rings[rollout.newest()].hold_ms;
+    let hold_ms = rollout.hold_ms(rollout.newest());
     (hold_ms > 0).then_some(hold_ms)
 }

@@ -41,9 +41,8 @@ async fn with_pin(data: &std::path::Path) -> Core {
 }
 
 async fn replace_stops(core: &Core, stops: &[Stop]) {
-    while let Some(op) = set_stops(&core.view(), &name("default"), stops) {
-        core.replicated().propose_simple(&Actor::Server, op, "subcluster", "default").await.unwrap();
-    }
+    let op = set_stops(&core.view(), &name("default"), stops);
+    core.replicated().propose_simple(&Actor::Server, op, "subcluster", "default").await.unwrap();
 }
 
 fn permit(core: &Core, service: &str, digit: &str) -> std::result::Result<String, String> {
@@ -76,7 +75,8 @@ async fn pin_gives_no_grant_back() {
     assert!(refusal.contains("not granted"), "{refusal}");
 
     commit(&core, vec![delete(REFERENCE), delete("default/db/pw.j2")]).await;
-    assert!(permit(&core, "web", "a").unwrap_err().contains("the secret pw was removed"));
+    let refusal = permit(&core, "web", "a").unwrap_err();
+    assert!(refusal.contains("the secret pw was removed"), "{refusal}");
     core.shutdown().await;
 }
 

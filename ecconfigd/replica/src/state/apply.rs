@@ -247,6 +247,7 @@ fn apply_entry(
                 effects,
                 proposal: &proposal,
                 moved: BTreeSet::new(),
+                skipped: BTreeMap::new(),
                 new_policies: BTreeSet::new(),
                 is_outdated: false,
                 refused_packs: BTreeMap::new(),
@@ -276,7 +277,9 @@ struct Applying<'a, 't> {
     proposal: &'a Proposal,
     /// Repositories whose head or frozen state this entry changed, and with it the targets that contain them.
     moved: BTreeSet<RepoName>,
-    /// Subclusters that have had no rollouts before this entry.
+    /// The revisions that become stable without a rollout, by subcluster.
+    skipped: BTreeMap<RepoName, crate::entry::Heads>,
+    /// Up to version 6: the subclusters that have had no rollouts before this entry.
     new_policies: BTreeSet<RepoName>,
     /// A record of rollouts is newer than the entry expects, so it changes none of them.
     is_outdated: bool,
@@ -363,8 +366,9 @@ impl Applying<'_, '_> {
             }
             Op::SetReverts { expected, record } => self.set_reverts(*expected, record),
             Op::SetRollouts { subcluster, expected, record, stable } => {
-                self.set_rollouts(subcluster, *expected, record.as_deref(), stable)
+                self.set_rollouts(subcluster, *expected, record, stable)
             }
+            Op::SkipRings { subcluster, from, to } => Ok(self.skip_rings(subcluster, from, to)),
             Op::PutReplacement { subcluster, record } => self.put_replacement(subcluster, record),
             Op::Announce { announcement, is_withdrawn } => self.announce(announcement, *is_withdrawn),
             Op::SetCarried { subcluster, record, .. } => self.set_carried(subcluster, record),

@@ -143,6 +143,7 @@ pub(super) fn load_view(db: &Database, data: &Path, environment: &Arc<dyn Enviro
         (name, event)
     };
     view.targets = Arc::new(targets.into_iter().map(event).collect());
+    view.rollouts = Arc::new(view.targets.keys().map(|name| (name.clone(), Arc::default())).collect());
     let rollouts: Vec<(RepoName, RolloutsRecord)> =
         scan_table(&table, keys::ROLLOUTS, |key, value| Ok((repo_name(key, keys::ROLLOUTS)?, decode(key, value)?)))?;
     rollouts.into_iter().for_each(|(name, record)| view.set_rollouts(&name, record));

@@ -254,7 +254,7 @@ impl View {
         Some(SubclusterTargets {
             usual,
             ahead: self.ahead.get(subcluster).cloned(),
-            record: self.rollouts.get(subcluster).cloned(),
+            record: self.rollouts.get(subcluster)?.clone(),
         })
     }
 

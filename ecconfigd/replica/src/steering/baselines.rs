@@ -1,6 +1,7 @@
 //! Has agents probe their services before a rollout begins. Other subclusters' rollouts go on meanwhile.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use ec_daemon::control::programs::agent::PROBE;
@@ -9,7 +10,7 @@ use ec_wire::error::Chain;
 use ec_wire::maintenance::FailingServices;
 use ec_wire::{AccountRole, CommandEvent};
 use serde_json::json;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use crate::actor::Actor;
@@ -27,12 +28,16 @@ pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(11);
 
 /// The leader's probes, by subcluster.
 #[derive(Default)]
-pub(crate) struct Baselines(BTreeMap<RepoName, watch::Receiver<Baseline>>);
+pub(crate) struct Baselines {
+    all: BTreeMap<RepoName, watch::Receiver<Baseline>>,
+    answered: Arc<Notify>,
+}
 
 impl Baselines {
     pub(crate) fn start(&mut self, core: Core, subcluster: RepoName, nodes: Vec<NodeName>) {
         let (sender, receiver) = watch::channel(Baseline::Probing);
-        self.0.insert(subcluster, receiver);
+        self.all.insert(subcluster, receiver);
+        let answered = Arc::clone(&self.answered);
         let stopping = core.inner.stopping.clone();
         tokio::spawn(stopping.run_until_cancelled_owned(async move {
             let failed = probe(&core, nodes).await.unwrap_or_else(|error| {
@@ -40,21 +45,19 @@ impl Baselines {
                 Outages::new()
             });
             sender.send_replace(Baseline::Probed { failed });
+            answered.notify_one();
         }));
     }
 
     /// Returns the baselines of the rollouts that are about to begin, and forgets all others.
     pub(crate) fn refresh(&mut self, view: &View) -> BTreeMap<RepoName, Baseline> {
-        self.0.retain(|name, _| rollout::is_about_to_begin(view, name));
-        self.0.iter_mut().map(|(name, baseline)| (name.clone(), baseline.borrow_and_update().clone())).collect()
+        self.all.retain(|name, _| rollout::is_about_to_begin(view, name));
+        self.all.iter().map(|(name, baseline)| (name.clone(), baseline.borrow().clone())).collect()
     }
 
-    /// Whether there is a result, now or soon, that the last refresh did not have.
-    pub(crate) fn are_awaited(&self) -> bool {
-        self.0
-            .values()
-            .map(watch::Receiver::borrow)
-            .any(|baseline| *baseline == Baseline::Probing || baseline.has_changed())
+    /// Returns when probes have a result. That has no entry in the log.
+    pub(crate) async fn answered(&self) {
+        self.answered.notified().await;
     }
 }
 

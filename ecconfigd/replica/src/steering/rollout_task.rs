@@ -3,31 +3,30 @@
 //! Every step names the version of the records that it was decided on. So a leader that was deposed meanwhile, or an
 //! operator's command at the same time, cannot cause a wrong one: the later of the two is refused and decided again.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use ec_wire::error::Chain;
 use ec_wire::sync::blocking;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::baselines::Baselines;
 use super::rollouts::Rollouts;
 use crate::actor::Actor;
 use crate::commit::Propose as _;
 use crate::core::Core;
-use crate::entry::{Outcome, RepoName, Revisions};
+use crate::entry::{Outcome, Revisions};
 use crate::error::{Error, Result};
 use crate::rollout::{self, Work};
 use crate::state::View;
 use crate::verdict::evidence::Contacts;
 
-/// How often the leader looks for work without a running rollout.
-const IDLE_INTERVAL: Duration = Duration::from_millis(100);
-/// The shortest time between two steps: nodes that report at the same time are judged together.
-const STEP_INTERVAL: Duration = Duration::from_millis(100);
-/// After a step that was taken: the next one may be due at once.
-const NEXT_STEP: Duration = Duration::from_millis(1);
+/// How often a server checks whether it leads.
+const FOLLOWER_INTERVAL: Duration = Duration::from_millis(100);
+/// The bounds of the time from one step to the next. Within them, the task is idle for four fifths of its time, so that hundreds
+/// of nodes that report concurrently are judged together.
+const MIN_INTERVAL: Duration = Duration::from_millis(1);
+const MAX_INTERVAL: Duration = Duration::from_millis(100);
 /// Silence and the time of a hold have no entry.
 const SILENCE_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the servers are asked which nodes they hear.
@@ -43,35 +42,40 @@ struct Memory {
     leads_since: Option<Instant>,
     contacts: Option<(Instant, Contacts)>,
     baselines: Baselines,
-    /// The repositories that were searched for policies.
-    searched: Option<BTreeSet<RepoName>>,
 }
 
 /// Runs until the core stops.
 pub(crate) async fn run(core: Core) {
+    core.inner.stopping.run_until_cancelled(take_steps(&core)).await;
+}
+
+async fn take_steps(core: &Core) {
     let mut batches = core.applied_batches();
     let started_ms = core.inner.proposer.state.environment().wall_ms();
     let mut memory = Memory::default();
-    let mut pause = IDLE_INTERVAL;
-    while core.inner.stopping.run_until_cancelled(tokio::time::sleep(pause)).await.is_some() {
-        pause = IDLE_INTERVAL;
+    loop {
         if !core.inner.proposer.raft.is_leader() || core.view().needs_upgrade() {
             memory = Memory::default();
+            sleep(FOLLOWER_INTERVAL).await;
             continue;
         }
         batches.borrow_and_update();
-        match core.inner.stopping.run_until_cancelled(core.rollouts().take_step(&mut memory, started_ms)).await {
-            Some(Ok(true)) => pause = NEXT_STEP,
-            // The answers to probes have no entry.
-            Some(Ok(false)) if memory.baselines.are_awaited() => pause = STEP_INTERVAL,
-            Some(Ok(false)) if rollout::is_due(&core.view()) => {
-                drop(tokio::time::timeout(SILENCE_INTERVAL, batches.changed()).await);
-                pause = STEP_INTERVAL;
+        let begun = Instant::now();
+        match core.rollouts().take_step(&mut memory, started_ms).await {
+            Ok(true) => sleep_until(begun + MIN_INTERVAL).await,
+            Ok(false) => {
+                let earliest = begun + (5 * begun.elapsed()).clamp(MIN_INTERVAL, MAX_INTERVAL);
+                tokio::select! {
+                    biased;
+                    _ = batches.changed() => {}
+                    () = memory.baselines.answered() => {}
+                    () = sleep(SILENCE_INTERVAL) => {}
+                }
+                sleep_until(earliest).await;
             }
-            Some(Ok(false)) | None => {}
-            Some(Err(error)) => {
+            Err(error) => {
                 tracing::warn!("a rollout waits: {}", Chain(&error));
-                pause = RETRY_INTERVAL;
+                sleep(RETRY_INTERVAL).await;
             }
         }
     }
@@ -83,15 +87,6 @@ impl Rollouts<'_> {
         let led = memory.leads_since.get_or_insert_with(Instant::now).elapsed();
         let unverified_before_ms = (led < self.core.timing().stretch(NODES_RETURN_WITHIN)).then_some(started_ms);
         let view = self.core.view();
-        let repos: BTreeSet<RepoName> = view.repos.keys().cloned().collect();
-        if memory.searched.as_ref() != Some(&repos) {
-            let searched = view.clone();
-            let found = blocking(move || rollout::adopt(&searched)).await.map_err(Error::internal)??;
-            if !found.is_empty() {
-                self.core.inner.proposer.propose(found, Vec::new()).await?;
-            }
-            memory.searched = Some(repos);
-        }
         let baselines = memory.baselines.refresh(&view);
         if !rollout::is_due(&view) {
             return Ok(false);
@@ -125,7 +120,7 @@ impl Rollouts<'_> {
     }
 
     async fn recent_contacts(self, memory: &mut Memory, view: &View) -> Contacts {
-        if !rollout::needs_nodes(view) {
+        if !view.rollouts.keys().any(|name| rollout::needs_nodes(view, name)) {
             return Contacts::default();
         }
         match &memory.contacts {

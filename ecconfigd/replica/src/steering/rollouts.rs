@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use ec_wire::sync::blocking;
 use ec_wire::units::HumanDuration;
-use ec_wire::{Revert, RolloutAction, Stop, SubclusterRollout};
+use ec_wire::{RetryRequest, Revert, RolloutAction, Stop, SubclusterRollout};
 
 use crate::actor::Actor;
 use crate::commit::{BatchBuilder, CommitAnswer, CommitRequest, Propose as _, PushOutcome, PushRequest};
@@ -129,14 +129,14 @@ impl Rollouts<'_> {
         self.change_records(actor, make).await
     }
 
-    /// Has the next rollout take the stops of a repository along, or those of one service. Returns their revisions, which the
+    /// Has the next rollout take the stops of a repository along that a request selects. Returns their revisions, which the
     /// caller must have been able to commit. `None` without such a stop.
-    pub async fn retry(self, actor: &Actor, repo: &RepoName, service: Option<String>) -> Result<Option<Revisions>> {
+    pub async fn retry(self, actor: &Actor, repo: &RepoName, request: RetryRequest) -> Result<Option<Revisions>> {
         let event = actor.event("rollout.retry", repo.as_str());
         let client = actor.clone();
         let repo = repo.clone();
         let make = move |core: &Core, view: &View| -> Result<_> {
-            let (mut ops, revisions) = rollout::retry(&core.inner.proposer.state, view, &repo, service.as_deref());
+            let (mut ops, revisions) = rollout::retry(&core.inner.proposer.state, view, &repo, &request);
             if ops.is_empty() {
                 return Ok(None);
             }

@@ -68,7 +68,7 @@ fn of_held_service(node: &NodeEvidence, change: &Change, name: &str, held: &Held
         }
         None => Failure { service: Some(failed.to_owned()), ..reported_failure(node) },
     };
-    if is_edit(&failure) {
+    if needs_decision(&failure) {
         return Outcome::Blocked(Obstacle::Edit, failure);
     }
     let fails_with_earlier_change = change.had_failed && !change.follows(&held.runs);
@@ -95,7 +95,7 @@ fn of_whole_update(node: &NodeEvidence, change: &Change) -> Option<Outcome> {
     let failure = reported_failure(node);
     let is_of_other_service =
         failure.service.as_deref().is_some_and(|name| !change.subjects.contains(&Subject::named(name)));
-    let outcome = if is_edit(&failure) {
+    let outcome = if needs_decision(&failure) {
         Outcome::Blocked(Obstacle::Edit, failure)
     } else if node.has_failed_with_held_service() && is_of_other_service && !change.includes_all {
         // The whole target has failed with a service that was held before. The node has yet to try the others alone.
@@ -130,6 +130,6 @@ pub(super) fn reported_failure(node: &NodeEvidence) -> Failure {
     }
 }
 
-fn is_edit(failure: &Failure) -> bool {
-    matches!(failure.cause, Some(NodeFailure { cause: FailureCause::Edits, .. }))
+fn needs_decision(failure: &Failure) -> bool {
+    matches!(failure.cause, Some(NodeFailure { cause: FailureCause::Edits | FailureCause::Unreviewed, .. }))
 }

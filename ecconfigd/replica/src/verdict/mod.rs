@@ -272,7 +272,7 @@ pub enum Obstacle {
     Service,
     /// The node as a whole had failed before, and still does.
     Node,
-    /// An edit by hand, or a file that the machine had before.
+    /// An edit by hand, a file that the machine had before, or one that needs a review.
     Edit,
     /// The servers keep it at earlier revisions.
     Pin,

@@ -38,7 +38,7 @@ impl Node {
     pub(crate) fn of(health: NodeHealth) -> Self {
         let node = Self::healthy();
         match health {
-            NodeHealth::Healthy => node,
+            NodeHealth::Healthy | NodeHealth::Degraded => node,
             NodeHealth::Pending => node.in_state(ReportState::Applied),
             NodeHealth::Failed => node.in_state(ReportState::Failed),
             NodeHealth::Pinned => node.pinned("web", 4),

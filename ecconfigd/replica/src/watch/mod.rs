@@ -90,12 +90,12 @@ pub struct SubclusterTargets {
     pub usual: Arc<TargetEvent>,
     /// Of the others.
     pub ahead: Option<Arc<TargetEvent>>,
-    pub record: Option<Arc<RolloutsRecord>>,
+    pub record: Arc<RolloutsRecord>,
 }
 
 impl SubclusterTargets {
     pub fn of(&self, node: &NodeName) -> Arc<TargetEvent> {
-        let Some(record) = &self.record else { return Arc::clone(&self.usual) };
+        let record = &self.record;
         let shared = match (&record.running, &self.ahead) {
             (Some(rollout), Some(ahead)) if rollout.has_reached(node) => ahead,
             _ => &self.usual,

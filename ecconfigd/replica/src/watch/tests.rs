@@ -228,10 +228,19 @@ async fn target_watch_returns_newest_of_both_repositories() {
     assert_eq!((target.record.serial, target.record.repos.len()), (2, 2));
     let json: ec_wire::Target = serde_json::from_slice(&target.json).unwrap();
     assert_eq!(json, target.api());
-    // One entry that changes both repositories makes one target.
+    // A change of both repositories makes one target, once it is stable.
     let ops = vec![source.change("default", &["a"]), source.change("global", &["b"])];
+    let from = source.state.view().target_heads(&repo("default"));
     source.apply(ops);
-    assert_eq!(watch.next().await.unwrap().record.serial, 3);
+    let to = source.state.view().target_heads(&repo("default"));
+    source.apply(vec![Op::SetRollouts {
+        subcluster: repo("default"),
+        expected: 0,
+        record: Box::default(),
+        stable: to,
+    }]);
+    let target = watch.next().await.unwrap();
+    assert!(target.record.serial == 3 && target.record.repos != from);
     // A caller with a higher serial, from another cluster, gets the present target at once.
     let mut ahead = TargetWatch::new(source.state.hub(), &repo("default"), &n1(), 99).unwrap().unwrap();
     assert_eq!(ahead.next().await.unwrap().record.serial, 3);

@@ -16,6 +16,8 @@ use crate::units::HumanDuration;
 pub enum NodeHealth {
     /// In use and verified, and the agent is connected.
     Healthy,
+    /// The same, but a service is failing or missing.
+    Degraded,
     /// The agent has not finished.
     Pending,
     /// It was refused or failed; the previous configuration is in use.
@@ -35,6 +37,7 @@ impl fmt::Display for NodeHealth {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(match self {
             Self::Healthy => "healthy",
+            Self::Degraded => "degraded",
             Self::Pending => "pending",
             Self::Failed => "failed",
             Self::Pinned => "pinned",
@@ -45,14 +48,20 @@ impl fmt::Display for NodeHealth {
     }
 }
 
-/// The progress of a revision on all nodes.
+/// The verdict on a revision. A command that waits for it succeeds only with `done`, or with a confirmation that it has asked for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum RolloutState {
-    /// Nodes are pending.
+    /// Nodes are pending, or rings are to come.
     Running,
-    /// Every node has ended: it is healthy, has failed, is silent, or is updated by hand.
+    /// It goes on once an operator resumes a rollout, or thaws a repository.
+    Paused,
+    /// It is pinned or reverted, or a node is not healthy with it.
+    Failed,
+    /// All nodes have it, and roll it back unless a commit is confirmed.
+    Unconfirmed,
+    /// It is live on all nodes, except those that are updated by hand.
     Done,
 }
 
@@ -63,9 +72,9 @@ pub struct Rollout {
     pub repo: String,
     pub revision: u64,
     pub state: RolloutState,
-    /// By name. Where the revision comes in rings, only the nodes that it has reached.
+    /// By name: the nodes that it has reached.
     pub nodes: BTreeMap<String, RolloutNode>,
-    /// The subclusters that get the revision in rings. For `global`, the others too.
+    /// The subclusters that get the revision.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub subclusters: Vec<SubclusterRollout>,
     /// The revision is pinned unless it is confirmed within this time, which begins when the last ring has it.
@@ -99,7 +108,7 @@ impl Rollout {
 
     /// Such as `, 2 degraded`, after a count of healthy nodes. Empty if none of them is.
     pub fn degraded_suffix(&self) -> String {
-        match self.nodes.values().filter(|node| node.state == NodeHealth::Healthy && node.degraded).count() {
+        match self.nodes.values().filter(|node| node.state == NodeHealth::Degraded).count() {
             0 => String::new(),
             count => format!(", {count} degraded"),
         }
@@ -118,6 +127,8 @@ pub enum RolloutStage {
     Paused,
     /// It has reached all nodes.
     Done,
+    /// It has passed all rings, and a node is not healthy with it. A list of revisions does not tell this from `done`.
+    Failed,
     /// The services that it changes are pinned to earlier revisions.
     Stopped,
     /// A later commit has undone it.
@@ -131,6 +142,11 @@ impl RolloutStage {
     pub fn is_underway(self) -> bool {
         matches!(self, Self::Waiting | Self::Running | Self::Paused)
     }
+
+    /// Whether nodes are not going to run the revision as it is.
+    pub fn is_lost(self) -> bool {
+        matches!(self, Self::Stopped | Self::Reverted | Self::Replaced)
+    }
 }
 
 impl fmt::Display for RolloutStage {
@@ -140,6 +156,7 @@ impl fmt::Display for RolloutStage {
             Self::Running => "running",
             Self::Paused => "paused",
             Self::Done => "done",
+            Self::Failed => "failed",
             Self::Stopped => "stopped",
             Self::Reverted => "reverted",
             Self::Replaced => "replaced",
@@ -161,9 +178,9 @@ pub struct SubclusterRollout {
     /// Present while it is `stopped`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stop: Option<Stop>,
-    /// The subcluster has no `.rollout.toml`, so there is nothing to pause or promote.
+    /// It is on its way, and waits for an operator: a rollout is paused, or a repository is frozen.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub at_once: bool,
+    pub halted: bool,
     /// In their order, while its rollout runs. They have only the nodes on which the rollout changes something.
     pub rings: Vec<RolloutRing>,
     /// What is left of the hold of the newest ring. Absent until its nodes are healthy.
@@ -203,7 +220,7 @@ impl SubclusterRollout {
             reason: None,
             behind: None,
             stop: None,
-            at_once: false,
+            halted: false,
             rings: Vec::new(),
             hold_left: None,
             changes: Vec::new(),
@@ -337,9 +354,14 @@ pub struct RolloutNode {
 }
 
 impl NodeHealth {
-    /// The state for people, who must not read "healthy" about a node with a failing service.
-    pub fn word(self, degraded: bool) -> String {
-        if degraded && self == Self::Healthy { "degraded".to_owned() } else { self.to_string() }
+    /// Returns the state for clients, who must not read "healthy" about a node with a failing service.
+    pub fn with_services(self, are_degraded: bool) -> Self {
+        if are_degraded && self == Self::Healthy { Self::Degraded } else { self }
+    }
+
+    /// Whether the agent has finished without a failure, whatever the probes of its services say.
+    pub fn has_accepted(self) -> bool {
+        matches!(self, Self::Healthy | Self::Degraded)
     }
 
     /// Whether the node may still become healthy without the operator.

@@ -28,7 +28,7 @@ pub struct Timers {
     /// The node's services that this rollout changes. The node may have their change already, from an earlier target.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub judged: Vec<String>,
-    /// What is left of the hold of the node's ring.
+    /// What is left of the hold of the node's ring; 0 during the later rings. While it is present, a failing probe counts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hold_ms: Option<u64>,
 }
@@ -98,6 +98,9 @@ pub struct RetryRequest {
     /// Only the stop that pins this service. Default: all stops.
     #[serde(default)]
     pub service: Option<String>,
+    /// Only the stops that a failure of this node has caused.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<String>,
 }
 
 /// Services that are pinned to earlier revisions, until a person commits a fix, reverts, or retries.
@@ -115,6 +118,12 @@ pub struct Stop {
     pub reason: String,
     /// The first of the nodes that have failed.
     pub failed: Vec<String>,
+    /// The end of what the failed commands have printed on the first of them.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub output: String,
+    /// The pinned nodes that were never given the change.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub untouched: Vec<String>,
     /// Such as `nginx stays at r7 on all nodes`.
     pub pinned: String,
     /// How a person ends it.

@@ -233,7 +233,11 @@ impl Machines {
             "-i",
             "HOME=/root",
         ]);
-        shell.args(["PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "LANG=C.UTF-8"]);
+        shell.args([
+            "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
+            "LANG=C.UTF-8",
+            "ECCFG_WAIT=no",
+        ]);
         shell.args(tiers::panic_log().map(|(variable, _)| format!("{variable}={PANIC_LOG}")));
         shell.args(["bash", "-e"]);
         with_input(shell, script)

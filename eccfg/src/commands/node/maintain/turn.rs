@@ -296,7 +296,7 @@ impl Turn<'_> {
             return Err(Setback::NotYet(printable(&format!("{service} fails: {why}"))));
         }
         let info = self.client.node(&self.node.name).await?;
-        if info.health != Some(NodeHealth::Healthy) {
+        if !info.health.is_some_and(NodeHealth::has_accepted) {
             return Err(Setback::NotYet(format!("it is {}", fleet::summary(&info).unwrap_or_default())));
         }
         if voting_servers(self.client).await?.iter().any(|voter| voter.name == self.node.name && !voter.is_well) {
@@ -315,7 +315,7 @@ impl Turn<'_> {
         let info = self.client.node(&self.node.name).await?;
         let state = format!("it is {}", fleet::summary(&info).unwrap_or_default());
         match info.health {
-            Some(NodeHealth::Healthy) => Ok(()),
+            Some(NodeHealth::Healthy | NodeHealth::Degraded) => Ok(()),
             Some(NodeHealth::Pending) => Err(Setback::NotYet(state)),
             _ => Err(Setback::Failed(state)),
         }

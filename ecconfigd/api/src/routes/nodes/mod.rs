@@ -373,11 +373,12 @@ impl NodesView {
         info.target = self.core.watches().target(&record.name).ok().map(|event| event.api());
         let agent = NodeEvidence::new(&record.name, &reports, &self.contacts, self.now);
         let (health, reason) = health_with_target(&agent, info.target.as_ref());
-        (info.health, info.reason) = (Some(health), reason);
+        info.reason = reason;
         (info.heard, info.edited) = (agent.heard(), agent.edited());
         info.installs = agent.installs();
         (info.degraded, info.services, info.runs) = (agent.is_degraded(), agent.services(), agent.runs().clone());
         info.degraded |= !former_services::missing(&self.core, &record.name)?.is_empty();
+        info.health = Some(health.with_services(info.degraded));
         let failure = agent.failure().filter(|_| health == NodeHealth::Failed);
         info.failure = failure.map(|failure| self.core.effects().blame(record, &agent, failure));
         info.service_revisions = self.core.effects().service_revisions(&agent);

@@ -1,10 +1,10 @@
 //! What became of a revision on the nodes, as a document or as a stream of changes.
 //!
-//! The stream reads the nodes' reports again after applied entries, at most ten times a second: a thousand nodes
+//! The stream reads the nodes' reports again after applied entries, and pauses in between: a thousand nodes
 //! that report within a second are a few events. Silence has no entry, so the stream also looks from time to
 //! time.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,13 +13,13 @@ use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use config_documents::schema::rollout_policy;
-use ec_wire::verdict::RunningCommit;
+use ec_wire::verdict::{self, RunningCommit, Tally};
 use ec_wire::{
     ConfirmRequest, ConfirmResponse, NodeHealth, Problem, RevisionSpec, Rollout, RolloutAction, RolloutNode,
     RolloutRequest, RolloutStage, RolloutState, Stop, SubclusterRollout,
 };
 use ecconfigd_replica::entry::RepoName;
-use ecconfigd_replica::verdict::effects::Scope;
+use ecconfigd_replica::verdict::effects::{Follower, Scope};
 use ecconfigd_replica::verdict::evidence::Contacts;
 use futures::Stream;
 use http::{HeaderMap, StatusCode};
@@ -36,12 +36,13 @@ use crate::problem::{ApiError, Code};
 use crate::routes::erased::routes;
 use crate::routes::repos::watch::{EVENT_STREAM, event_stream};
 
-/// The shortest time between two events of a stream.
+/// The longest pause between two readings of a stream. Below that, it is ten times as long as a reading takes.
 const EVENT_INTERVAL: Duration = Duration::from_millis(100);
 /// How often the servers are asked which nodes they hear.
 const CONTACTS_INTERVAL: Duration = Duration::from_secs(3);
 /// In place of a text that may quote any file.
 const HIDDEN: &str = "the reason is hidden from this account";
+const HIDDEN_COMMIT: &str = "a commit that is hidden from this account";
 
 /// What the verdict covers.
 #[derive(Debug, Clone, Default, Deserialize, IntoParams)]
@@ -64,8 +65,7 @@ pub(crate) fn routes() -> OpenApiRouter<Arc<App>> {
 
 /// Says what became of a revision on every node that it concerns and that has an agent.
 ///
-/// Where revisions come in rings, `nodes` are those that it has reached, and `state` is `done` when they have ended;
-/// `subclusters` says what is still to come.
+/// `nodes` are those that it has reached, and `subclusters` says what is still to come.
 ///
 /// A committer that may not read the reports of nodes gets their states, and `hidden` in place of what they have said.
 ///
@@ -140,7 +140,7 @@ impl App {
     }
 }
 
-/// What became of a revision once no node is pending, or when the time is over.
+/// What became of a revision once its rollout has ended or needs a person, or when the time is over.
 pub(crate) async fn until_done(
     app: &Arc<App>,
     caller: &Caller,
@@ -172,6 +172,7 @@ struct Progress {
     contacts_read: Instant,
     /// Changes with every applied batch.
     applied: watch::Receiver<u64>,
+    next_reading: Instant,
 }
 
 impl Progress {
@@ -184,7 +185,8 @@ impl Progress {
     ) -> Result<Self, ApiError> {
         let contacts = app.core.agents().contacts().await;
         let applied = app.core.applied_batches();
-        Ok(Self { app, caller, repo, revision, extent, contacts, contacts_read: Instant::now(), applied })
+        let now = Instant::now();
+        Ok(Self { app, caller, repo, revision, extent, contacts, contacts_read: now, applied, next_reading: now })
     }
 
     async fn read(&mut self) -> Result<Rollout, ApiError> {
@@ -203,18 +205,20 @@ impl Progress {
                 && app.core.rollouts().may_confirm(&caller.actor(), &repo, revision);
             Ok(rollout)
         };
-        self.app.blocking(read).await
+        let begun = Instant::now();
+        let rollout = self.app.blocking(read).await;
+        self.next_reading = Instant::now() + (10 * begun.elapsed()).min(EVENT_INTERVAL);
+        rollout
     }
 
     /// Waits until the state of a node differs from what the client knows. `None` when this server should not
     /// be asked any longer.
     async fn change_since(&mut self, known: &Rollout) -> Option<Rollout> {
         loop {
-            let begun = Instant::now();
             // Without an entry, a node may have fallen silent.
             let _ = tokio::time::timeout(CONTACTS_INTERVAL, self.applied.changed()).await;
             self.app.core.quorum().ensure_connected().ok()?;
-            tokio::time::sleep_until(begun + EVENT_INTERVAL).await;
+            tokio::time::sleep_until(self.next_reading).await;
             let now = self.read().await.ok()?;
             if differs(known, &now) {
                 return Some(now);
@@ -290,32 +294,8 @@ fn nodes_of(
         let name = &one.follower.node.name;
         let mut shown = RolloutNode { absent: absent.contains(name), ..effects.shown(one, (repo, revision)) };
         former_services::warn_of_missing(&app.core, name, &mut shown)?;
+        shown.state = shown.state.with_services(shown.degraded);
         nodes.insert(name.to_string(), shown);
-    }
-    // The next ring of a rollout whose first rings have no agents begins at once.
-    let is_beginning = |stage: &SubclusterRollout| match stage.state {
-        RolloutStage::Waiting => true,
-        RolloutStage::Stopped => stage.stop.as_ref().is_some_and(|stop| stop.returning),
-        RolloutStage::Running => {
-            let mut reached = stage.rings.iter().filter(|ring| ring.reached).flat_map(|ring| &ring.nodes);
-            // A hold may take hours, and nodes that are updated by hand have nothing more to say.
-            let answers = |node: &RolloutNode| node.state != NodeHealth::Manual || stage.hold_left.is_some();
-            stage.rings.iter().any(|ring| !ring.reached) && !reached.any(|name| nodes.get(name).is_some_and(answers))
-        }
-        _ => false,
-    };
-    let running = nodes.values().any(|node| node.state.is_pending()) || stages.values().any(is_beginning);
-    let state = if running { RolloutState::Running } else { RolloutState::Done };
-    for stage in stages.values_mut().filter(|stage| stage.state == RolloutStage::Done && stage.at_once) {
-        if stage
-            .rings
-            .iter()
-            .flat_map(|ring| &ring.nodes)
-            .filter_map(|name| nodes.get(name))
-            .any(|node| node.state.is_pending())
-        {
-            stage.state = RolloutStage::Running;
-        }
     }
     let is_paused = |name: &&RepoName| app.core.rollouts().is_paused(name);
     let paused = stages.keys().filter(is_paused).map(ToString::to_string).collect();
@@ -325,7 +305,7 @@ fn nodes_of(
     let mut rollout = Rollout {
         repo: repo.to_string(),
         revision,
-        state,
+        state: RolloutState::Running,
         nodes,
         subclusters,
         confirm_within,
@@ -335,6 +315,10 @@ fn nodes_of(
         paused,
         unproven,
     };
+    rollout.state = verdict::state_of(&rollout);
+    if rollout.state == RolloutState::Failed {
+        mark_failed_stages(&mut rollout, &followers);
+    }
     if is_hidden {
         hide_texts(&mut rollout);
     }
@@ -342,15 +326,33 @@ fn nodes_of(
     Ok(rollout)
 }
 
+/// No subcluster is done while one of its nodes is not healthy.
+fn mark_failed_stages(rollout: &mut Rollout, followers: &[Follower]) {
+    let unhealthy: BTreeSet<&str> = Tally::of(rollout).unhealthy.iter().map(|(name, _)| name.as_str()).collect();
+    let nodes = followers.iter().map(|follower| &follower.node).filter(|node| unhealthy.contains(node.name.as_str()));
+    let failed: BTreeSet<&str> = nodes.map(|node| node.subcluster.as_str()).collect();
+    for stage in &mut rollout.subclusters {
+        if stage.state == RolloutStage::Done && failed.contains(stage.subcluster.as_str()) {
+            stage.state = RolloutStage::Failed;
+        }
+    }
+}
+
 /// Marks the caller's own commits, and leaves out those of repositories that the caller may not follow.
 pub(crate) fn show_running(app: &App, caller: &Caller, stage: &mut SubclusterRollout) {
     show_commits(app, caller, &mut stage.running);
+    if !follows_both(caller, &stage.subcluster) {
+        stage.unconfirmed_base.iter_mut().for_each(|base| HIDDEN_COMMIT.clone_into(base));
+    }
     if let Some(stop) = &mut stage.stop {
         show_stop(app, caller, stop);
     }
 }
 
 pub(super) fn show_stop(app: &App, caller: &Caller, stop: &mut Stop) {
+    if stop.commits.iter().any(|commit| !may_follow(caller, &commit.repo)) {
+        stop.remedy = format!("ask an administrator to end the stop, which holds {HIDDEN_COMMIT}");
+    }
     show_commits(app, caller, &mut stop.commits);
     if !may_follow(caller, &stop.repo) {
         HIDDEN.clone_into(&mut stop.author);
@@ -365,6 +367,11 @@ fn show_commits(app: &App, caller: &Caller, commits: &mut Vec<RunningCommit>) {
     }
 }
 
+/// Whether the caller may follow all commits that a subcluster gets.
+fn follows_both(caller: &Caller, subcluster: &str) -> bool {
+    may_follow(caller, subcluster) && may_follow(caller, ec_wire::GLOBAL)
+}
+
 fn may_follow(caller: &Caller, repo: &str) -> bool {
     repo.parse().is_ok_and(|repo| authorize_following(caller, &repo).is_ok())
 }
@@ -377,6 +384,8 @@ pub(super) fn hide_reasons(stage: &mut SubclusterRollout) {
 
 pub(super) fn hide_services(stop: &mut Stop) {
     HIDDEN.clone_into(&mut stop.reason);
+    stop.output.clear();
+    stop.untouched.clear();
     "services stay at an earlier revision".clone_into(&mut stop.pinned);
 }
 

@@ -125,7 +125,7 @@ async fn changes(
     app.core.catch_up().await?;
     let record = app.core.nodes().get(&node)?;
     let core = app.core.clone();
-    app.blocking(move || Ok(JsonBody(core.node_changes(&record, &request)?))).await
+    app.blocking(move || Ok(JsonBody(core.effects().node_changes(&record, &request)?))).await
 }
 
 /// Pins the services of a revision that waits for its confirmation, or has not passed all rings.
@@ -187,7 +187,7 @@ async fn retry(
         Some(service) => format!("{} is not pinned in {repo}", ec_wire::text::printable(service)),
         None => format!("nothing is pinned in {repo}"),
     };
-    let Some(revisions) = app.core.rollouts().retry(&caller.actor(), &repo, request.service).await? else {
+    let Some(revisions) = app.core.rollouts().retry(&caller.actor(), &repo, request).await? else {
         return Err(ApiError::new(Code::NotPossible, message).hint("`eccfg rollout` shows what is pinned"));
     };
     let mut retried = Aborted::default();

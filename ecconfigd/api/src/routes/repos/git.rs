@@ -538,8 +538,16 @@ async fn execute(
     }
     match pushed {
         Ok(mut outcome) => {
-            if let Some(head) = outcome.head {
-                outcome.lines.extend(options.follow(app, caller, &name, head.revision).await);
+            let Some(head) = outcome.head else { return outcome_of(outcome) };
+            let followed = options.follow(app, caller, &name, head.revision).await;
+            outcome.lines.extend(followed.lines);
+            if !followed.is_live {
+                // git has no other way to exit with an error.
+                let main = app.core.repos().get(&name).map(|repo| repo.head_ref.clone());
+                for (_, done) in outcome.refs.iter_mut().filter(|(one, _)| main.as_ref().is_ok_and(|main| main == one))
+                {
+                    *done = Err(format!("stored as r{}, but not live", head.revision));
+                }
             }
             outcome_of(outcome)
         }

@@ -4,11 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use config_documents::hint;
-use ec_wire::Rollout;
 use ec_wire::released_texts::NOTE;
 use ec_wire::remedies::remedy_for;
 use ec_wire::units::HumanDuration;
-use ec_wire::verdict;
+use ec_wire::{Rollout, verdict};
 use ecconfigd_replica::entry::RepoName;
 
 use crate::accounts::Caller;
@@ -17,8 +16,7 @@ use crate::routes::nodes::rollouts::{show_running, until_done};
 use crate::routes::repos::commits::hand_edit_notes;
 
 /// How long `wait` waits without a value, and at most.
-const WAIT: Duration = Duration::from_secs(120);
-const MAX_WAIT: Duration = Duration::from_secs(3600);
+const WAIT: Duration = Duration::from_hours(24);
 /// Of an option in a message.
 const SHOWN_CHARS: usize = 100;
 
@@ -48,7 +46,7 @@ impl PushOptions {
             match option.split_once('=').map_or((option.as_str(), None), |(name, value)| (name, Some(value))) {
                 ("try", None) => parsed.is_trial = true,
                 ("wait", None) => parsed.wait = Some(WAIT),
-                ("wait", Some(text)) => parsed.wait = Some(duration("wait", text)?.min(MAX_WAIT)),
+                ("wait", Some(text)) => parsed.wait = Some(duration("wait", text)?.min(WAIT)),
                 ("confirm", text) => parsed.confirm = Some(duration("confirm", text.unwrap_or_default())?),
                 _ if resembles_a_safeguard(option) => {
                     return Err(format!(
@@ -61,9 +59,9 @@ impl PushOptions {
         Ok(parsed)
     }
 
-    /// What the user reads after a push that has made a revision. They are notes, because a script's git shows no other
-    /// lines. The push has succeeded, whatever the nodes say.
-    pub(super) async fn follow(&self, app: &Arc<App>, caller: &Caller, repo: &RepoName, revision: u64) -> Vec<String> {
+    /// Follows a push that has made a revision.
+    pub(super) async fn follow(&self, app: &Arc<App>, caller: &Caller, repo: &RepoName, revision: u64) -> Followed {
+        let mut is_live = true;
         let mut lines = Vec::new();
         if let Some(within) = self.confirm.map(HumanDuration::from) {
             lines.push(format!(
@@ -75,15 +73,29 @@ impl PushOptions {
             match until_done(app, caller, repo, revision, timeout).await {
                 Ok(rollout) => {
                     lines.extend(verdict::lines(&rollout));
-                    lines.extend(decision(&rollout));
+                    lines.extend(decision(&rollout).or_else(|| verdict::duty(&rollout)));
+                    is_live = verdict::is_live(&rollout, self.confirm.is_some());
                 }
-                Err(error) => lines.push(format!("cannot follow r{revision} on the nodes: {}", error.problem().detail)),
+                Err(error) => {
+                    lines.push(format!("cannot follow r{revision} on the nodes: {}", error.problem().detail));
+                    is_live = false;
+                }
             }
         } else {
             lines.extend(queue_notes(app, caller, repo, revision).await);
         }
-        lines.into_iter().map(|line| format!("{NOTE}{line}")).collect()
+        if !is_live {
+            lines.push(format!("the push itself is stored as r{revision}; `git fetch` shows it"));
+        }
+        Followed { lines: lines.into_iter().map(|line| format!("{NOTE}{line}")).collect(), is_live }
     }
+}
+
+pub(super) struct Followed {
+    /// What the user reads. They are notes, because a script's git shows no other lines.
+    pub(super) lines: Vec<String>,
+    /// False if the push has waited for its revision in vain.
+    pub(super) is_live: bool,
 }
 
 /// Names the commands for the first node that waits for a decision.

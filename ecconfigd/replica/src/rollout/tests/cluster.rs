@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ec_wire::actions::{Action, Update, Verb};
 use ec_wire::report::{HeldService, Partial, Report};
 use ec_wire::spec::{DeclaredService, InstalledDirectory};
 use ec_wire::{FailureCause, NodeFailure, ReportState, RolloutStage, ServiceHealth, ServiceState, Target, version};
@@ -86,6 +87,16 @@ impl Cluster {
         self.head()
     }
 
+    /// Commits a file that no service uses. The leader does not take a step.
+    pub(super) fn store_unused(&mut self) -> u64 {
+        let base = self.head();
+        self.leader
+            .commit("alice", (&default(), base), vec![put("default/motd", &base.to_string())], "Change", None)
+            .unwrap();
+        self.texts.insert(self.head(), self.texts[&base].clone());
+        self.head()
+    }
+
     pub(super) fn store_global(&mut self, files: &[(&str, &str)]) {
         let global = RepoName::global();
         let base = self.leader.view().head(&global).unwrap().revision;
@@ -132,7 +143,7 @@ impl Cluster {
         self.leader.target(&name(index)).unwrap().target
     }
 
-    /// A node tries its target, and reports. It refuses the text `bad`, and `bad on NODE`.
+    /// A node tries its target, and reports. It refuses the text `bad`, and `bad on NODE`. The text `restart` restarts a service.
     pub(super) fn act(&mut self, index: usize) {
         if self.nodes[index].is_off {
             return;
@@ -149,6 +160,11 @@ impl Cluster {
             let is_bad = text.starts_with("bad")
                 && text.split_once(" on ").is_none_or(|(_, own)| own.contains(name(index).as_str()));
             let is_blocked = is_change && node.edited.contains(service);
+            if text == "restart" {
+                let to = target.unpinned().iter().map(|(repo, head)| (repo.clone(), head.revision)).collect();
+                let actions = vec![Action::new(service, Verb::Restart, Vec::new())];
+                report.update = Some(Update { to, actions, ..Update::default() });
+            }
             if !is_blocked {
                 node.tried.insert(text);
             }

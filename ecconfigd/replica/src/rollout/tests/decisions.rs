@@ -158,7 +158,7 @@ fn confirmation_of_a_fix_covers_the_commit_that_failed() {
     assert_eq!(cluster.leader.confirm("alice").unwrap(), [(default(), 3)].into());
     cluster.pass(1000);
     assert_eq!(cluster.due("web"), ["fixed"; 2]);
-    assert!(cluster.leader.view().rollouts.is_empty(), "a subcluster without a policy has no rollouts any more");
+    assert!(cluster.leader.view().rollouts[&default()].is_quiet());
 }
 
 #[test]

@@ -11,7 +11,7 @@ const NODES: usize = 5;
 
 fn play(seed: u64) {
     let mut random = Rng::with_seed(seed);
-    let mut cluster = Cluster::new(NODES - 1, if seed.is_multiple_of(2) { RINGS } else { HOLD });
+    let mut cluster = Cluster::new(NODES - 1, [RINGS, HOLD, ""][usize::try_from(seed % 3).unwrap()]);
     let mut targets: Vec<Target> = Vec::new();
     for number in 0..EVENTS {
         step(&mut cluster, &mut random, number);

@@ -52,6 +52,14 @@ impl Applying<'_, '_> {
         Ok(!self.table.keys(keys::OLD_ROLLOUTS)?.is_empty())
     }
 
+    /// Without a record of rollouts, the target follows the heads.
+    pub(super) fn update_old_target(&mut self, name: &RepoName) -> Result<(), StateError> {
+        match self.old_rollout(name)? {
+            Some(record) if !self.new_policies.contains(name) => self.update_old_frozen(name, record),
+            _ => self.move_target(name, self.view.target_heads(name)),
+        }
+    }
+
     fn carried(&self, subcluster: &RepoName) -> Result<Option<CarriedRecord>, StateError> {
         self.table.get(&keys::carried(subcluster))
     }
@@ -213,7 +221,7 @@ impl Applying<'_, '_> {
     }
 
     /// Gives the targets of a subcluster new serials if a repository was frozen or thawed.
-    pub(super) fn update_old_frozen(&mut self, name: &RepoName, mut record: RolloutRecord) -> Result<(), StateError> {
+    fn update_old_frozen(&mut self, name: &RepoName, mut record: RolloutRecord) -> Result<(), StateError> {
         if self.view.targets[name].frozen == self.view.frozen(name) {
             return Ok(());
         }

@@ -54,7 +54,7 @@ impl Applying<'_, '_> {
         });
         self.table.put_record(keys::RESTORES, restores)?;
         self.pause_old_rollouts(epoch)?;
-        for (name, record) in self.view.rollouts.clone().iter() {
+        for (name, record) in self.view.rollouts.clone().iter().filter(|(_, record)| !record.is_quiet()) {
             let mut record = record.as_ref().clone();
             record.begin_epoch(epoch, self.view.clock_ms);
             self.put_rollouts(name, record)?;

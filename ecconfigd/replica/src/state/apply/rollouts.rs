@@ -1,7 +1,6 @@
 //! Rollouts and confirmations, and the targets of the nodes.
 //!
-//! A subcluster without a record of rollouts has one target, which follows the heads of its repositories. With one, only
-//! [`Op::SetRollouts`] moves its targets.
+//! A commit does not move the targets of a subcluster. Only [`Op::SetRollouts`] and [`Op::SkipRings`] do.
 //!
 //! Invariant: the serial of a node's target only grows, and grows whenever that target changes.
 
@@ -23,12 +22,8 @@ impl Applying<'_, '_> {
     /// Whether an operation was decided on older records. The whole decision is refused then.
     pub(super) fn expects_older(&self, op: &Op) -> Result<bool, StateError> {
         match op {
-            // The first record belongs to a commit, and does not decide about others.
-            Op::SetRollouts { expected: 0, .. } => Ok(false),
-            Op::SetRollouts { subcluster, expected, record, stable } => {
-                let is_other = self.view.rollouts.get(subcluster).is_none_or(|known| known.version != *expected);
-                // A commit in between may have brought a policy.
-                Ok(is_other || (record.is_none() && *stable != self.view.target_heads(subcluster)))
+            Op::SetRollouts { subcluster, expected, .. } => {
+                Ok(self.view.rollouts.get(subcluster).is_none_or(|known| known.version != *expected))
             }
             _ => self.expects_older_reverts(op),
         }
@@ -38,30 +33,30 @@ impl Applying<'_, '_> {
         &mut self,
         subcluster: &RepoName,
         expected: u64,
-        record: Option<&RolloutsRecord>,
+        record: &RolloutsRecord,
         stable: &Heads,
     ) -> Result<Outcome, StateError> {
         let Some(known) = self.view.targets.get(subcluster).cloned() else { return Ok(Outcome::NotFound) };
-        let before = self.view.rollouts.get(subcluster).cloned().unwrap_or_default();
+        let before = Arc::clone(&self.view.rollouts[subcluster]);
         if self.is_outdated || before.version != expected {
             return Ok(Outcome::Refused(CHANGED.into()));
         }
-        let mut after = record.cloned().unwrap_or_default();
-        if expected == 0 {
-            // The change that has brought the policy is the last one that goes to all nodes at once.
-            self.new_policies.insert(subcluster.clone());
-            self.put_rollouts(subcluster, after)?;
-            return Ok(Outcome::Done);
-        }
+        let mut after = record.clone();
         let target = TargetRecord { serial: number(&known.record, &before, stable, &mut after), repos: stable.clone() };
         if target != known.record {
             self.set_target(subcluster, target)?;
         }
-        match record {
-            Some(_) => self.put_rollouts(subcluster, after)?,
-            None => self.remove_rollouts(subcluster)?,
-        }
+        self.put_rollouts(subcluster, after)?;
         Ok(Outcome::Done)
+    }
+
+    pub(super) fn skip_rings(&mut self, subcluster: &RepoName, from: &Heads, to: &Heads) -> Outcome {
+        let Some(known) = self.view.targets.get(subcluster) else { return Outcome::NotFound };
+        let stable = self.skipped.get(subcluster).unwrap_or(&known.record.repos);
+        if stable == from && self.view.target_heads(subcluster) == *to {
+            self.skipped.insert(subcluster.clone(), to.clone());
+        }
+        Outcome::Done
     }
 
     pub(super) fn put_rollouts(&mut self, subcluster: &RepoName, mut record: RolloutsRecord) -> Result<(), StateError> {
@@ -72,16 +67,10 @@ impl Applying<'_, '_> {
         Ok(())
     }
 
-    fn remove_rollouts(&mut self, subcluster: &RepoName) -> Result<(), StateError> {
-        self.table.remove(&keys::rollouts(subcluster))?;
-        Arc::make_mut(&mut self.view.rollouts).remove(subcluster);
-        Arc::make_mut(&mut self.view.ahead).remove(subcluster);
-        self.notify_targets(subcluster);
-        Ok(())
-    }
-
     /// Forgets the rollouts of a subcluster that is deleted.
     pub(super) fn end_rollouts(&mut self, subcluster: &RepoName) -> Result<(), StateError> {
+        Arc::make_mut(&mut self.view.rollouts).remove(subcluster);
+        Arc::make_mut(&mut self.view.ahead).remove(subcluster);
         if self.view.version < versions::PINS {
             return self.end_old_rollouts(subcluster);
         }
@@ -90,7 +79,8 @@ impl Applying<'_, '_> {
                 self.table.remove(&key)?;
             }
         }
-        self.remove_rollouts(subcluster)
+        self.table.remove(&keys::rollouts(subcluster))?;
+        Ok(())
     }
 
     pub(super) fn put_replacement(
@@ -153,9 +143,8 @@ impl Applying<'_, '_> {
         let revisions: Revisions = moved.map(|(repo, (head, _))| (repo.clone(), head.revision)).collect();
         for name in self.view.targets.clone().keys() {
             if revisions.iter().any(|(repo, _)| repo == name || repo.is_global()) {
-                let mut record = self.view.rollouts.get(name).map(|known| known.as_ref().clone()).unwrap_or_default();
+                let mut record = self.view.rollouts[name].as_ref().clone();
                 record.unconfirmed.push(announcement.committed(revisions.clone(), Deadline::NotBegun));
-                self.new_policies.remove(name);
                 self.put_rollouts(name, record)?;
             }
         }
@@ -174,24 +163,33 @@ impl Applying<'_, '_> {
         let affected: Vec<RepoName> =
             self.view.targets.keys().filter(|name| all || self.moved.contains(*name)).cloned().collect();
         for name in affected {
-            let is_new = self.new_policies.contains(&name);
-            if !is_new && self.view.rollouts.contains_key(&name) {
-                self.update_frozen(&name)?;
-            } else if !is_new
-                && self.view.version < versions::PINS
-                && let Some(record) = self.old_rollout(&name)?
-            {
-                self.update_old_frozen(&name, record)?;
+            if self.view.version < versions::PINS {
+                self.update_old_target(&name)?;
+            } else if let Some(repos) = self.stable_without_rollout(&name) {
+                self.move_target(&name, repos)?;
             } else {
-                let serial = self.view.targets.get(&name).map_or(0, |target| target.record.serial) + 1;
-                let repos = self.view.target_heads(&name);
-                self.set_target(&name, TargetRecord { serial, repos })?;
+                self.update_frozen(&name)?;
             }
         }
         Ok(())
     }
 
-    /// Gives the targets of a subcluster with rollouts new serials if a repository was frozen or thawed.
+    /// Returns the revisions that this entry makes stable by itself. The first ones of a subcluster have nothing to return to.
+    fn stable_without_rollout(&mut self, name: &RepoName) -> Option<Heads> {
+        let stable = &self.view.targets[name].record.repos;
+        if !stable.contains_key(name) || !stable.contains_key(&RepoName::global()) {
+            return Some(self.view.target_heads(name));
+        }
+        let may_skip = self.view.rollouts[name].is_quiet() && self.view.frozen(name).is_empty();
+        if may_skip { self.skipped.remove(name) } else { None }
+    }
+
+    pub(super) fn move_target(&mut self, name: &RepoName, repos: Heads) -> Result<(), StateError> {
+        let serial = self.view.targets[name].record.serial + 1;
+        self.set_target(name, TargetRecord { serial, repos })
+    }
+
+    /// Gives the targets of a subcluster new serials if a repository was frozen or thawed.
     fn update_frozen(&mut self, name: &RepoName) -> Result<(), StateError> {
         let known = Arc::clone(&self.view.targets[name]);
         if known.frozen == self.view.frozen(name) {
@@ -212,6 +210,9 @@ impl Applying<'_, '_> {
         self.table.put_record(&keys::target(name), &record)?;
         let event = TargetEvent::new(record, self.view.frozen(name));
         Arc::make_mut(&mut self.view.targets).insert(name.clone(), event);
+        if !self.view.rollouts.contains_key(name) {
+            self.view.set_rollouts(name, RolloutsRecord::default());
+        }
         self.notify_targets(name);
         Ok(())
     }

@@ -5,14 +5,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use config_documents::schema::rollout_policy;
 use ec_wire::NodeHealth;
 
-use super::{Effects, Follower, Judged, Scope};
+use super::{Effects, Judged, Scope};
 use crate::entry::{NodeName, RepoName, RevisionRecord};
-use crate::environment::now_ms;
 use crate::error::Result;
-use crate::verdict::evidence::NodeEvidence;
 use crate::verdict::{Outcome, Subject};
 
 impl Effects<'_> {
@@ -45,20 +42,9 @@ impl Effects<'_> {
             return false;
         }
         let Some(change) = changes.first() else { return true };
-        let follower = judged.follower;
-        let tried = follower.evidence.tried().and_then(|tried| tried.get(change.repo.as_str()));
-        if tried.is_some_and(|head| head.revision >= change.revision) {
-            return false;
-        }
-        let has_same_rings = !changes.iter().any(may_change_rings);
-        (has_same_rings && self.reports_before_installing(follower))
-            || was_silent_at(&follower.evidence, change.time_ms)
-    }
-
-    /// In a ring, an agent installs nothing before the servers have stored its report. Elsewhere, a change can silence a
-    /// node before any report about it arrives.
-    fn reports_before_installing(self, follower: &Follower) -> bool {
-        self.state.view().rollouts.contains_key(&follower.node.subcluster)
+        // In a ring, an agent installs nothing before the servers have stored its report.
+        let tried = judged.follower.evidence.tried().and_then(|tried| tried.get(change.repo.as_str()));
+        tried.is_none_or(|head| head.revision < change.revision)
     }
 
     /// Returns a line for each service that has changed from `first_change` to `revision`, and that the silent nodes leave
@@ -89,14 +75,6 @@ impl Effects<'_> {
         }
         Ok(changed_on.iter().filter_map(|(service, changed)| lack_of_evidence(service, changed, all)).collect())
     }
-}
-
-fn may_change_rings(change: &RevisionRecord) -> bool {
-    change.paths_truncated || change.paths.iter().any(|path| path == rollout_policy::FILE)
-}
-
-fn was_silent_at(agent: &NodeEvidence, time_ms: u64) -> bool {
-    agent.unheard_for().is_some_and(|unheard| unheard.as_millis() > u128::from(now_ms().saturating_sub(time_ms)))
 }
 
 /// `changed` are those of all nodes on which the service changes.

@@ -40,7 +40,7 @@ pub struct Effects<'a> {
 
 impl Effects<'_> {
     /// Says which commits change which services of a node.
-    pub(crate) fn node_changes(self, node: &NodeRecord, request: &ChangesRequest) -> Result<NodeChanges> {
+    pub fn node_changes(self, node: &NodeRecord, request: &ChangesRequest) -> Result<NodeChanges> {
         let compare = |before: &Heads, after: &Heads| self.changed_services(node, before, after);
         revisions::node_changes(self.state, &self.state.view(), node, request, compare)
     }

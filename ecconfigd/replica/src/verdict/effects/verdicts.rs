@@ -32,7 +32,11 @@ impl Follower {
         let Some(stage) = stages.get(&self.node.subcluster) else { return false };
         match stage.state {
             RolloutStage::Waiting => true,
-            RolloutStage::Done | RolloutStage::Stopped | RolloutStage::Reverted | RolloutStage::Replaced => false,
+            RolloutStage::Done
+            | RolloutStage::Failed
+            | RolloutStage::Stopped
+            | RolloutStage::Reverted
+            | RolloutStage::Replaced => false,
             // The nodes that are in no ring get the revision with the last one.
             RolloutStage::Running | RolloutStage::Paused => {
                 let mut reached = stage.rings.iter().filter(|ring| ring.reached).flat_map(|ring| &ring.nodes);

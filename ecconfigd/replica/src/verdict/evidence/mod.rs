@@ -151,11 +151,6 @@ impl NodeEvidence {
         self.heard.map(coarse)
     }
 
-    /// For how long the agent has not been heard.
-    pub(crate) fn unheard_for(&self) -> Option<Duration> {
-        self.heard
-    }
-
     /// The files that were edited by hand, as far as the agent reports them.
     pub fn edited(&self) -> Vec<String> {
         self.report.as_ref().map(NodeReport::edited_files).unwrap_or_default()

@@ -86,7 +86,9 @@ fn agent(facts: &Facts, node: &NodeFacts, verdicts: &mut Verdicts) {
         }
         // That has a finding of its own.
         _ if node.past.held.contains(AGENT) => {}
-        NodeHealth::Healthy | NodeHealth::Pinned => verdicts.pass(name, "target", "agent is at its target"),
+        NodeHealth::Healthy | NodeHealth::Degraded | NodeHealth::Pinned => {
+            verdicts.pass(name, "target", "agent is at its target")
+        }
         NodeHealth::Manual => verdicts.pass(name, "target", format!("agent is not at its target{why}")),
         NodeHealth::Pending => {
             // A newer target mends nothing before the node has accepted it.

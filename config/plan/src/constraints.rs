@@ -1,0 +1,51 @@
+//! The changes of a service that decide when its node gets a rollout.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use config_documents::FilesError;
+use config_documents::schema::databases::role_of_password;
+use config_documents::schema::migration::Migration;
+
+use crate::{Change, FileDiff, NodeSpec, ServiceDiff, ServicePlan};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Constraint {
+    /// The node runs a migration, which the other nodes of the service rely on.
+    Migration,
+    /// A role of its database gets another password, which the clients need at the same moment.
+    Password,
+    /// The node loses the service, which another one may have to take over before.
+    Departure,
+}
+
+impl Change<'_> {
+    /// Returns the services of a node that have such a change.
+    pub fn constraints_on(&self, spec: &NodeSpec) -> Result<BTreeMap<String, Constraint>, FilesError> {
+        let diff = self.diff_or_whole(spec)?;
+        let mut constraints = BTreeMap::new();
+        for service in diff.services() {
+            let name = service.service().name();
+            let stays = diff.after.services.iter().any(|plan| plan.service.name() == name);
+            let constraint = if stays { constraint_of(&service) } else { Some(Constraint::Departure) };
+            constraints.extend(constraint.map(|constraint| (name.to_owned(), constraint)));
+        }
+        Ok(constraints)
+    }
+}
+
+fn constraint_of(service: &ServiceDiff<'_, '_>) -> Option<Constraint> {
+    if !migrations(service.after).is_subset(&migrations(service.before)) {
+        return Some(Constraint::Migration);
+    }
+    service.files().iter().any(is_other_password).then_some(Constraint::Password)
+}
+
+fn migrations(plan: Option<&ServicePlan<'_>>) -> BTreeSet<Migration> {
+    let entry = plan.and_then(|plan| plan.service.entry.as_ref());
+    entry.map(|entry| Migration::all_of(&entry.service.prerequisites)).unwrap_or_default()
+}
+
+fn is_other_password(file: &FileDiff<'_>) -> bool {
+    let is_password = file.file().path().is_some_and(|path| role_of_password(&path).is_some());
+    is_password && file.sides().count() == 2 && file.differs().unwrap_or(true)
+}
