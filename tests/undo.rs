@@ -54,7 +54,7 @@ fn firewall_that_separates_the_servers_is_undone() {
     // The recipe tests new connections.
     follow(&machines, "use = \"nftables\"\\ntimeout = \"4s\"", "first");
     put(&machines, CLOSED, "");
-    machines.wait("n1", "test $(eccfg node list | grep -c 'agent failed') = 3");
+    machines.wait("n1", "eccfg rollout | grep 'no longer reaches'");
     SERVERS.iter().for_each(|name| drop(machines.run(name, IS_OPEN)));
 
     // Without that, only the time of the confirmation is left. A reboot does not lose it. The rules come into effect

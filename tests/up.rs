@@ -456,7 +456,7 @@ fn follow_tour(user: &User, summary: &Summary, up: &mut Up) {
     assert!(after.starts_with("<p>Hello</p>"), "{bad}");
 
     let undo = commands_after("Step 3 of 3", &up.wait_for("eccfg revert"));
-    assert_eq!(undo, ["eccfg revert --commit r4 --wait"]);
+    assert_eq!(undo, ["eccfg revert --commit r4"]);
     let reverted = play(&undo);
     assert!(reverted.contains(&format!("Revision 5 {healthy}")), "{reverted}");
     assert_eq!((good + &bad + &reverted).matches("\nstatus ").count(), 1);

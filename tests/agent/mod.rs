@@ -771,7 +771,9 @@ fn full_disk_is_reported_once() {
     let revision = node.commit(&[("web", "second")]);
     let report = node.wait_for(revision, ReportState::Refused);
     assert!(report.detail.starts_with("no space is left on the disk of "), "{report:#?}");
-    assert!(report.detail.contains("agent/state.json"), "{report:#?}");
+    // The way back of its rollout is the first file that it cannot write.
+    let detail = || node.server.report("n1", revision, &[ReportState::Refused]).detail;
+    eventually("the record is named", || detail().contains("agent/state.json").then_some(()));
     let time = || node.server.report("n1", revision, &[ReportState::Refused]).time;
     let reported = time();
     // Each makes the agent try again.
@@ -784,7 +786,7 @@ fn full_disk_is_reported_once() {
     node.wait_recovered(revision);
     assert_eq!(node.steps()[1..], checked_update(&["web"], revision, "second"));
     let log = node.agent.log();
-    assert_eq!((log.matches("no space is left").count(), log.matches("the error is gone").count()), (2, 1), "{log}");
+    assert_eq!((log.matches("no space is left").count(), log.matches("the error is gone").count()), (3, 1), "{log}");
 
     // An update that has begun comes to its end, and is not repeated while its end cannot be recorded.
     node.take_steps();

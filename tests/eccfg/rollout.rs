@@ -97,7 +97,7 @@ fn bad_nginx_configuration_stops_in_the_first_ring() {
     let first = world.commit(&[(".rollout.toml", policy), ("default/nginx/nginx.conf", &conf(""))], &["--wait"]);
     assert!(first.status.success(), "{}", text(&first));
     let bad = world.commit(&[("default/nginx/nginx.conf", &conf("retrun 200;"))], &["--wait"]);
-    assert!(bad.status.code() == Some(1) && text(&bad).contains("n1  failed"), "{}", text(&bad));
+    assert!(bad.status.code() == Some(1) && text(&bad).contains("agent0, agent1, agent2  untouched"), "{}", text(&bad));
     let shown = world.eccfg(&["rollout", "3"]);
     assert!(shown.starts_with("Revision 3 of default is stopped: ring canary: n1: check of nginx failed"), "{shown}");
     let late = fails(&mut world.session.command(&["wait", "3"]));

@@ -131,7 +131,8 @@ fn play(recipe: &str, debian: Debian) {
             machine.wait_until_it_is("failing");
             lab::eventually("health fails", || (!machine.health_passes()).then_some(()));
         }
-        machine.accept(3);
+        let (is_live, printed) = machine.commit(3, case.change);
+        assert!(is_live == (recipe == "systemd") && (is_live || printed.contains("n1  degraded")), "{printed}");
         on(&format!("! systemctl is-active --quiet {}", case.unit));
         // systemd counts the starts of the last ten seconds, which are many here.
         on(&format!("systemctl reset-failed {0} || true; systemctl start {0}", case.unit));

@@ -16,8 +16,8 @@ refuses '^0$' pgrep -c -P "${PIDS[web]}" -f render-templates
 says "node:web.*secret.fetch.*default:pw@" eccfg audit list
 
 # The check prints whole values and parts of them. A filter's error would quote its input.
-refuses "not healthy" put default/app/plain broken --wait
-prints '\[secret\]' eccfg status --node web
+refuses "has stopped" put default/app/plain broken --wait
+prints '| \[secret\]' eccfg rollout
 put default/app/plain plain --wait
 refuses "parsed.j2:2:.*withheld" put default/app/parsed.j2 $'\n{{ secret("pw") | from_json }}' --wait
 put default/app/parsed.j2 mended --wait

@@ -25,7 +25,8 @@ refuses "control" as dev put later/app/pw.j2 '{{ secret("pw") }}'
 # A machine that has chosen its own name waits for an administrator.
 refuses "eccfg node approve web" as lead put front/app/pw.j2 '{{ user ~ secret("pw") }}' --wait
 refuses "may not" as lead eccfg node approve web
-says "web tries its update again" eccfg node approve web
+says "eccfg node retry web" eccfg node approve web
+eccfg node retry web
 has web/app/pw a$VALUE
 eventually says "did you mean app?" eccfg secret set typo --generate --service apq --group all
 

@@ -165,22 +165,25 @@ fn every_broken_promise_is_noticed() {
     use Promise::{Adopt, Alone, Blame, Canary, History, Hold, Meant, Mode, Once, Reload, Revert, Secret, Shown};
     use Promise::{AffectedNode, Forward, Leftover, Rescue, Restore, Stop, WayBack};
     let of_services = [Alone, History, Once, Blame, Canary, Shown, Secret, Restore, Rescue, Leftover, Forward];
-    [Revert, WayBack, Reload, AffectedNode, Hold, Stop, Meant, Adopt, Mode]
-        .into_iter()
-        .chain(of_services)
-        .for_each(is_noticed);
+    are_noticed([Revert, WayBack, Reload, AffectedNode, Hold, Stop, Meant, Adopt, Mode].into_iter().chain(of_services));
 }
 
 #[test]
 fn every_broken_promise_of_rings_is_noticed() {
     use Promise::{Bystander, Confirmed, Entries, OwnAffectedNode, Pause, Probed, Spared, Stay};
-    [Stay, Pause, OwnAffectedNode, Bystander, Spared, Probed, Entries, Confirmed].into_iter().for_each(is_noticed);
+    are_noticed([Stay, Pause, OwnAffectedNode, Bystander, Spared, Probed, Entries, Confirmed]);
 }
 
-fn is_noticed(promise: Promise) {
-    assert_eq!(World::rely_on(promise, None), Ok(()), "{promise:?}");
-    let noticed = World::rely_on(promise, Some(promise)).map_err(|(noticed, _)| noticed);
-    assert_eq!(noticed, Err(promise));
+fn are_noticed(promises: impl IntoIterator<Item = Promise>) {
+    let mut missed = Vec::new();
+    for promise in promises {
+        assert_eq!(World::rely_on(promise, None), Ok(()), "{promise:?}");
+        let noticed = World::rely_on(promise, Some(promise)).map_err(|(noticed, _)| noticed);
+        if noticed != Err(promise) {
+            missed.push((promise, noticed));
+        }
+    }
+    assert_eq!(missed, []);
 }
 
 #[test]

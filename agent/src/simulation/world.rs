@@ -110,7 +110,7 @@ fn is_managed(seed: u64, index: usize, broken: Option<Promise>) -> bool {
 }
 
 impl World {
-    /// Odd seeds have rings. In half of these, the canary has its own version of a file from the start.
+    /// Odd seeds have a policy. In half of these, the canary has its own version of a file from the start.
     pub(super) fn new(seed: u64, first_nodes: usize, broken: Option<Promise>) -> World {
         // In memory a thousand updates need not wait for a disk.
         let dir = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();

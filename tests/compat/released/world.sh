@@ -44,6 +44,8 @@ _enter() {
   export LC_ALL=C.UTF-8 TZ=UTC HOME=/mnt/home ECCLUSTER_RUN=/mnt/run GIT_CONFIG_GLOBAL=/dev/null GIT_CONFIG_SYSTEM=/dev/null
   LD_PRELOAD=$(ls /usr/lib/*/faketime/libfaketime.so.1)
   FAKETIME=$(printf '%+d' $((CLOCK - $(date +%s))))
+  # The step of the changelog for scripts that do not wait.
+  export ECCFG_WAIT=no
   export LD_PRELOAD FAKETIME FAKETIME_DONT_FAKE_MONOTONIC=1
   cd /mnt/home
 }

@@ -65,6 +65,9 @@ const ENDED_ROLLOUTS: [(&str, &str); 7] = [
     ),
 ];
 
+/// A revision that waits for its confirmation is not done.
+const UNCONFIRMED: (&str, &str) = ("request GET repos/west/rollouts/2", r#".state was "done", and is "unconfirmed""#);
+
 /// The value of a secret that one of those rollouts has replaced.
 const REPLACED_VALUE: &str = "[0].versions[1].in_use";
 
@@ -134,8 +137,11 @@ fn compare(then: &Answer<'_>, now: &Answer<'_>) -> Option<String> {
     }
 }
 
-fn is_of_ended_rollout(command: &str, how: &str) -> bool {
-    ENDED_ROLLOUTS.iter().any(|(beginning, expected)| command.starts_with(beginning) && how.trim_end() == *expected)
+fn is_in_changelog(command: &str, how: &str) -> bool {
+    ENDED_ROLLOUTS
+        .iter()
+        .chain([&UNCONFIRMED])
+        .any(|(beginning, expected)| command.starts_with(beginning) && how.trim_end() == *expected)
 }
 
 fn in_present_words(answers: String) -> String {
@@ -162,7 +168,7 @@ fn check_answers(release: &str, program: &Path, lost: &[&str]) {
         .iter()
         .zip(&now)
         .filter_map(|(then, now)| Some((then.command, compare(then, now)?)))
-        .filter(|(command, how)| !is_of_ended_rollout(command, how))
+        .filter(|(command, how)| !is_in_changelog(command, how))
         .map(|(command, how)| format!("$ {command}\n{how}"))
         .collect();
     assert!(changed.is_empty(), "{}\n{errors}", changed.join("\n"));

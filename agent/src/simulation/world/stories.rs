@@ -12,7 +12,7 @@ use super::super::node::services_toml;
 use super::super::node::{self, BAD};
 use super::{CONFIRM_MS, Checked, Promise, USERS, Violation, World, change, repo};
 
-/// Seeds whose worlds have no rings, have rings, and have a canary with its own `a/x`. `w1` is managed in all.
+/// Seeds whose worlds have the default rings, have a policy, and have a canary with its own `a/x`. `w1` is managed in all.
 const PLAIN: u64 = 0;
 /// Its first node is managed.
 const MANAGED: u64 = 6;
@@ -28,8 +28,12 @@ impl World {
             Promise::Hold | Promise::Canary | Promise::Stop | Promise::Blame => RINGS,
             _ => PLAIN,
         };
-        // Only rings need a third node.
-        let nodes = if seed == PLAIN { 2 } else { 3 };
+        let nodes = match promise {
+            // No further ring keeps the rollout open, or notices the fault first.
+            Promise::Revert | Promise::Confirmed => 1,
+            _ if seed == PLAIN => 2,
+            _ => 3,
+        };
         World::new(seed, nodes, broken).play_story(promise)
     }
 
@@ -109,7 +113,7 @@ impl World {
             Promise::Confirmed => {
                 self.put(alice, "a/y", BAD, false);
                 self.put(bob, "a/x", "risky", true);
-                (0..2).try_for_each(|node| self.deliver(node))?;
+                self.deliver(0)?;
                 self.confirm(bob)?;
             }
             Promise::Meant => {
@@ -145,7 +149,10 @@ impl World {
             Promise::Forward => self.restart_beside_a_lagging_server(alice, 0)?,
             Promise::Once => {
                 self.put(alice, "a/y", BAD, false);
-                self.deliver(0)?;
+                self.lead()?;
+                // Twice, before the leader pins the service.
+                self.act(0, None)?;
+                self.act(0, None)?;
                 self.put(bob, "b/x", "new", false);
             }
             Promise::Alone | Promise::Shown | Promise::Blame => {

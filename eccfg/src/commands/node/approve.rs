@@ -37,8 +37,10 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         let call = Call::post(&format!("/api/v1/nodes/{}/approve", escape(node)));
         client.api().send(call.idempotency_key(&random_key())).await?;
         cx.ui.progress(format!("{node} may fetch the secrets that are granted to it"))?;
-        let Some(before) = client.node(node).await.ok().filter(may_lack_a_secret) else { continue };
-        if client.retry_target(node).await.is_ok() {
+        let Ok(before) = client.node(node).await else { continue };
+        if retry::has_stopped_rollout(&client, &before).await? {
+            cx.ui.note(format!("a failure of {node} has stopped a rollout; `eccfg node retry {node}` sends it again"));
+        } else if may_lack_a_secret(&before) && client.retry_target(node).await.is_ok() {
             cx.ui.note(format!("{node} tries its update again"));
             retrying.push(before);
         }

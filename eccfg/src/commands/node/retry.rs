@@ -88,7 +88,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         .or_hint(&format!("`eccfg status --node {}` shows the output of its services", args.node)))
 }
 
-async fn has_stopped_rollout(client: &ConfigClient, node: &NodeInfo) -> Result<bool, CommandError> {
+pub(super) async fn has_stopped_rollout(client: &ConfigClient, node: &NodeInfo) -> Result<bool, CommandError> {
     match client.stops(&node.subcluster).await {
         // Such an account could not retry the rollout either.
         Err(error) if error.status() == Some(403) => Ok(false),
