@@ -116,11 +116,10 @@ async fn alerts_arrive_at_least_once() {
     .expect("the alert is marked");
     assert!(receiver.is_quiet());
 
-    // A ring waits only for a node that the restarted server has heard.
-    let answer = web1.post(server.url("/api/v1/nodes/web1/report")).json(&report).send().await.unwrap();
-    assert!(answer.status().is_success(), "{answer:?}");
     receiver.refuse("rollout_stopped");
-    server.commit("default", &[(".rollout.toml", "[[ring]]\nnodes = [\"web1\"]\nhold = \"1h\"\n")]).await;
+    // No ring waits for web1, whose agent is not there.
+    server.enroll("web2").await;
+    server.commit("default", &[(".rollout.toml", "[[ring]]\nnodes = [\"web2\"]\nhold = \"1h\"\n")]).await;
     let changed = server.commit("default", &[("default/a", "1")]).await;
     tokio::time::timeout(DEADLINE, async {
         let abort = json!({"action": "abort"});

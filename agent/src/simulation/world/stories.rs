@@ -37,10 +37,23 @@ impl World {
         World::new(seed, nodes, broken).play_story(promise)
     }
 
+    /// Commits a ring that never stops, so that a node keeps a target that has failed.
+    fn tolerate_failures(&mut self) -> Checked {
+        let policy = vec![change(".rollout.toml", Some("[[ring]]\nmax_failed = 1000\n"))];
+        let commit = Commit { user: "admin", repo: 0, revision: 0, names: Vec::new(), text: None, is_revert: false };
+        self.send(commit, self.head(0), policy, "Tolerate failures", false).unwrap();
+        (0..2).try_for_each(|node| self.deliver(node))
+    }
+
     fn play_story(&mut self, promise: Promise) -> Checked {
         let [alice, bob] = USERS;
         match promise {
-            Promise::Plan | Promise::Secret | Promise::Mode => drop(self.put(alice, "a/x", "new", false)),
+            Promise::Plan | Promise::Mode => drop(self.put(alice, "a/x", "new", false)),
+            Promise::Secret => {
+                self.put(alice, "a/x", "new", false);
+                // A node keeps its way back until the last ring has passed.
+                (0..4).try_for_each(|turn| self.deliver(turn % 2))?;
+            }
             Promise::Revert => {
                 let first = self.put(alice, "a/x", "new", false);
                 self.deliver(0)?;
@@ -148,11 +161,9 @@ impl World {
             }
             Promise::Forward => self.restart_beside_a_lagging_server(alice, 0)?,
             Promise::Once => {
+                self.tolerate_failures()?;
                 self.put(alice, "a/y", BAD, false);
-                self.lead()?;
-                // Twice, before the leader pins the service.
-                self.act(0, None)?;
-                self.act(0, None)?;
+                self.deliver(0)?;
                 self.put(bob, "b/x", "new", false);
             }
             Promise::Alone | Promise::Shown | Promise::Blame => {
