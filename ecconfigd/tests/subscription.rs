@@ -39,6 +39,18 @@ async fn next(subscription: &mut Subscription) -> Snapshot {
     tokio::time::timeout(DEADLINE, subscription.next()).await.expect("a snapshot comes").expect("it goes on")
 }
 
+/// Commits, and waits until the rollout has ended.
+async fn roll_out(server: &TestServer, repo: &str, files: &[(&str, &str)]) {
+    server.commit(repo, files).await;
+    let path = format!("/api/v1/repos/{repo}/rollouts");
+    let ended = async {
+        while server.json(&path).await[0]["subclusters"][0]["state"] != "done" {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::time::timeout(DEADLINE, ended).await.expect("the rollout ends");
+}
+
 /// Waits until the cluster has the node's report about a serial.
 async fn reported(server: &TestServer, state: ReportState, serial: u64) -> Value {
     let wanted = serde_json::to_value(state).unwrap();
@@ -60,8 +72,8 @@ async fn daemon_follows_reports_and_survives_server_loss() {
     let server = TestServer::start().await;
     let identity = server.enroll("web1").await;
     let files = [("default/duravip.toml", "dead_after = \"400ms\"\n"), ("default/web/a b/ä?.html", "A"), ("x/y", "z")];
-    server.commit("default", &files).await;
-    server.commit("global", &[("motd", "hello")]).await;
+    roll_out(&server, "default", &files).await;
+    roll_out(&server, "global", &[("motd", "hello")]).await;
     let mut subscription = follow(&server, &identity);
 
     let snapshot = next(&mut subscription).await;
@@ -77,7 +89,7 @@ async fn daemon_follows_reports_and_survives_server_loss() {
     reported(&server, ReportState::Applied, first).await;
 
     // A change of files that are not wanted: no snapshot, but a report.
-    server.commit("default", &[("x/y", "other")]).await;
+    roll_out(&server, "default", &[("x/y", "other")]).await;
     let mut versions = subscription.versions();
     versions.mark_unchanged();
     tokio::select! {
@@ -87,7 +99,7 @@ async fn daemon_follows_reports_and_survives_server_loss() {
     reported(&server, ReportState::Applied, first + 1).await;
 
     // A refusal by the program is in its report.
-    server.commit("default", &[("default/duravip.toml", "dead_after = \"500ms\"\n")]).await;
+    roll_out(&server, "default", &[("default/duravip.toml", "dead_after = \"500ms\"\n")]).await;
     next(&mut subscription).await.refused("half a second is too long").await;
     let report = reported(&server, ReportState::Refused, first + 2).await;
     assert_eq!(report["detail"], "half a second is too long");
@@ -95,7 +107,7 @@ async fn daemon_follows_reports_and_survives_server_loss() {
     // The subscription continues with a renewed certificate.
     let client = ApiClient::as_node(vec![server.url("").parse().unwrap()], identity.clone()).unwrap();
     identity.replace(&renew(&client, &identity.current()).await.unwrap()).unwrap();
-    server.commit("default", &[("n/a", "b"), ("web1/duravip.toml", "dead_after = \"600ms\"\n")]).await;
+    roll_out(&server, "default", &[("n/a", "b"), ("web1/duravip.toml", "dead_after = \"600ms\"\n")]).await;
     let snapshot = next(&mut subscription).await;
     assert_eq!(snapshot.load::<Duravip>().unwrap().dead_after.as_millis(), 600);
     snapshot.applied().await;

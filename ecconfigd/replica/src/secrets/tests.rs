@@ -6,6 +6,7 @@ use super::*;
 use crate::core::tests::{name, put, reopened, request, started};
 use crate::entry::{Cause, Stop};
 use crate::in_process::set_stops;
+use crate::rollout;
 
 const REFERENCE: &str = ".secrets/pw.ref.toml";
 
@@ -21,9 +22,13 @@ fn reference(digit: &str, services: &str) -> TreeChange {
     put(REFERENCE, &format!("version = \"{}\"\nservices = {services}\nnodes = [\"n1\"]\n", version(digit)))
 }
 
+/// Returns when the commit has been rolled out.
 async fn commit(core: &Core, changes: Vec<TreeChange>) {
     let base = core.repos().head(&name("default")).unwrap().revision;
     core.commit(&Actor::Server, request(base, changes)).await.unwrap();
+    while rollout::needs_nodes(&core.view(), &name("default")) {
+        tokio::time::sleep(std::time::Duration::from_millis(5)).await;
+    }
 }
 
 /// `web` and `db` use the secret `pw`. It has had version a, at which `web` is pinned, and has version b.
@@ -70,11 +75,15 @@ async fn pin_gives_no_grant_back() {
     let dir = tempfile::tempdir().unwrap();
     let core = with_pin(dir.path()).await;
     let delete = |path: &str| TreeChange::Delete { path: path.parse().unwrap() };
+    // A commit to the pinned service ends the pin once it is rolled out.
+    let stops = core.view().rollouts[&name("default")].stops.clone();
     commit(&core, vec![reference("b", r#"["db"]"#), delete("default/web/pw.j2")]).await;
+    replace_stops(&core, &stops).await;
     let refusal = permit(&core, "web", "a").unwrap_err();
     assert!(refusal.contains("not granted"), "{refusal}");
 
     commit(&core, vec![delete(REFERENCE), delete("default/db/pw.j2")]).await;
+    replace_stops(&core, &stops).await;
     let refusal = permit(&core, "web", "a").unwrap_err();
     assert!(refusal.contains("the secret pw was removed"), "{refusal}");
     core.shutdown().await;
