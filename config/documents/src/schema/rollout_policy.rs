@@ -94,7 +94,7 @@ impl RolloutPolicy {
         };
         let root = KeyPath::keys(["ring"]);
         if raw.is_empty() && partial.is_none() {
-            refuse(&root, "there is no [[ring]]".into(), "without the file, all nodes get a revision at once");
+            refuse(&root, "there is no [[ring]]".into(), "without the file, a change goes to one node first");
         }
         if raw.len() > MAX_RINGS {
             refuse(&root, format!("there are more than {MAX_RINGS} rings"), "several nodes can share a ring");
