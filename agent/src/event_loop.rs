@@ -34,7 +34,7 @@ use super::effects::stored::LedgerFiles;
 use super::effects::{Effects, Shared};
 use super::report::Reporter;
 use super::servers::Cluster;
-
+use super::states::States;
 use super::{AgentError, Options, downloads, fault, follow, verify_node};
 
 /// The bounds of the pause between two runs of `verify` during a hold; it is a tenth of the hold.
@@ -54,6 +54,8 @@ pub(super) struct EventLoop {
     pub(super) deadline: watch::Sender<Option<Instant>>,
     /// The services whose probes failed when the last attempt began.
     pub(super) failing: Vec<String>,
+    /// Those that had failed their probation then.
+    pub(super) broken: Vec<String>,
     /// When the services were last verified.
     pub(super) verified: Instant,
     pub(super) targets: follow::Targets,
@@ -283,7 +285,9 @@ impl EventLoop {
         let is_watched = self.targets.borrow().as_ref().is_some_and(|newest| newest.timers.hold_ms.is_some());
         let mut outbox = self.reporter.subscribe();
         let failing = self.failing.clone();
-        let health = async move { outbox.wait_for(|outbox| outbox.states.failing() != failing).await.map(drop) };
+        let broken = self.broken.clone();
+        let has_news = move |states: &States| states.broken() != broken || (is_watched && states.failing() != failing);
+        let health = async move { outbox.wait_for(|outbox| has_news(&outbox.states)).await.map(drop) };
         tokio::select! {
             // In this order: a stopping agent begins nothing new, and changed files count before the next
             // target does.
@@ -299,7 +303,7 @@ impl EventLoop {
             Some(inspection) = self.inspections.recv() => Wake::Inspect(inspection),
             Some(request) = self.runs.recv() => Wake::Run(Box::new(request)),
             Ok(()) = self.cluster.cut_off.changed() => Wake::CutOff,
-            Ok(()) = health, if is_watched => Wake::Health,
+            Ok(()) = health => Wake::Health,
             () = tokio::time::sleep(verification.unwrap_or_default()), if verification.is_some() => Wake::Verify,
             () = tokio::time::sleep(wait) => Wake::Timer,
         }
@@ -309,7 +313,7 @@ impl EventLoop {
     async fn attempt(&mut self, driver: &mut Driver) -> Result<Option<Duration>, UpdaterError> {
         // Also before the attempt, which may wait for a server that never answers.
         self.publish_deadline(driver);
-        self.failing = self.reporter.states().failing();
+        self.note_health();
         let newest = self.targets.borrow_and_update().clone();
         let situation = Situation {
             newest: self.rescue.admit(newest, &self.cluster).await,
@@ -323,6 +327,12 @@ impl EventLoop {
         }
         self.publish_deadline(driver);
         attempted
+    }
+
+    fn note_health(&mut self) {
+        let states = self.reporter.states();
+        self.failing = states.failing();
+        self.broken = states.broken();
     }
 
     fn publish_deadline(&self, driver: &Driver) {
@@ -468,7 +478,7 @@ impl EventLoop {
             }
             match self.wake(Duration::from_secs(1)).await {
                 Wake::Target | Wake::Timer | Wake::Retry | Wake::CutOff | Wake::Verify => {}
-                Wake::Health => self.failing = self.reporter.states().failing(),
+                Wake::Health => self.note_health(),
                 // Nothing is installed yet.
                 Wake::Revert(request) => drop(request),
                 Wake::Try(trial) => drop(trial),

@@ -278,6 +278,7 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), AgentError>
         cluster: Cluster { client, stop: shutdown.token(), cut_off, targets: targets.clone() },
         deadline,
         failing: Vec::new(),
+        broken: Vec::new(),
         verified: Instant::now(),
         targets,
         retries,

@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant, SystemTime};
 
+use ec_wire::changes::is_later;
 use ec_wire::report::HeldService;
 use ec_wire::{StepReport, Timers, Unconfirmed};
 use serde::{Deserialize, Serialize};
 
 use crate::ties::Split;
-use crate::{Failure, Goal, Heads, NodeRevisions, Now, Progress};
+use crate::{Failure, Goal, Heads, NodeRevisions, Now, Probations, Progress};
 
 /// An update that may be taken back.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -109,6 +110,27 @@ impl Entry {
         // The rest of a rollout goes on after a pin.
         let is_wanted = self.services.is_empty() || self.services.iter().any(|name| !self.is_pinned_away(name, goal));
         is_listed || (self.in_rings && timers.in_rings && self.to == goal.repos && is_wanted)
+    }
+
+    /// Whether the node may still take it back, because the `health` of a service has not passed since.
+    pub(crate) fn is_on_probation(&self, goal: &Goal, probations: &Probations) -> bool {
+        self.to == goal.repos && self.worked.iter().any(|name| probations.contains_key(name))
+    }
+
+    /// Returns the services that it has moved forward, and that have failed their probation, each with the reason. One that a pin
+    /// has moved back must not return to what the cluster has stopped.
+    pub(crate) fn failed_probations(&self, probations: &Probations) -> BTreeMap<String, String> {
+        let before = self.before();
+        let after = self.after();
+        let mut failed = BTreeMap::new();
+        for (name, failure) in probations {
+            if let Some(reason) = failure
+                && is_later(after.of(name), before.of(name))
+            {
+                failed.insert(name.clone(), reason.clone());
+            }
+        }
+        failed
     }
 
     pub(crate) fn deadline(&self) -> Option<Instant> {

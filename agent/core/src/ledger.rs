@@ -107,7 +107,7 @@ impl Ledger {
     /// rollout whose revisions have failed here.
     pub(crate) fn acknowledge(&mut self, goal: &Goal) {
         let accepted = self.accepted();
-        if !goal.is_that_of(&accepted) || !accepted.is_complete() {
+        if !goal.is_that_of(&accepted) || !accepted.is_whole() {
             return;
         }
         let target = &goal.target();

@@ -58,7 +58,7 @@ pub use machine::{Host, Machine};
 pub use migration::Migration;
 pub use paths::{MachinePath, TreePath};
 pub use progress::Progress;
-pub use protocol::{Followed, Observed, Rest, Settings, Situation, TrialResult};
+pub use protocol::{Followed, Observed, Probations, Rest, Settings, Situation, TrialResult};
 pub use record::{PendingUpdate, Record, RejectedTarget};
 pub use refusal::{Failure, Refusal};
 pub use report::AgentReport;

@@ -79,6 +79,10 @@ impl Followed {
     }
 }
 
+/// The services whose `health` has not passed since their update. One that had worked, and has failed for longer than it may
+/// take to warm up, has the reason.
+pub type Probations = BTreeMap<String, Option<String>>;
+
 /// What the driver has seen of the machine after a step.
 #[derive(Clone, Debug)]
 pub struct Observed {
@@ -91,6 +95,7 @@ pub struct Observed {
     pub working: BTreeSet<String>,
     /// The services whose probes fail, each with the reason.
     pub failing: BTreeMap<String, String>,
+    pub probations: Probations,
     /// The agent stops, so a failure says nothing about a revision.
     pub is_stopping: bool,
 }

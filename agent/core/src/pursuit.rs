@@ -101,8 +101,7 @@ impl Pursuit {
         }
         let split = if can_split { self.split(&running, is_tree_ahead) } else { None };
         let mut overtaken = newest.map(|newest| self.overtaken(ledger, reverted, &newest.timers)).unwrap_or_default();
-        let has_gain = split.as_ref().is_some_and(|split| split.has_gain);
-        if let Some(Split { revisions, held_commits, .. }) = split.filter(|_| self.allows_partial()) {
+        if let Some(Split { revisions, held_commits, has_gain }) = split {
             overtaken.retain(|entry| keeps_revert_out(&revisions, entry, reverted));
             return match overtaken.pop() {
                 Some(entry) => go_back(entry, first),
@@ -113,7 +112,7 @@ impl Pursuit {
         }
 
         if !self.is_rejected {
-            return Next::Reject(self.whole_refusal(first, has_gain));
+            return Next::Reject(Refusal { is_transient: self.is_transient(), ..first.clone() });
         }
         match overtaken.pop() {
             Some(entry) => go_back(entry, first),
@@ -137,8 +136,8 @@ impl Pursuit {
         failed.find(|service| reverted.services.contains_key(service) && !self.without_edits.contains(service))
     }
 
-    pub(crate) fn allows_partial(&self) -> bool {
-        self.survey.as_ref().is_some_and(|survey| survey.changes.partial)
+    pub(crate) fn has_survey(&self) -> bool {
+        self.survey.is_some()
     }
 
     pub(crate) fn has_refusal(&self) -> bool {
@@ -191,9 +190,7 @@ impl Pursuit {
     /// After a return, services run earlier revisions than those that the servers were asked about.
     pub(crate) fn note_return(&mut self) {
         self.is_rejected = true;
-        if self.allows_partial() {
-            self.survey = None;
-        }
+        self.survey = None;
     }
 
     /// Returns what the report about a part says, whose own transition has had these steps.
@@ -243,15 +240,6 @@ impl Pursuit {
         }
         entries
     }
-
-    /// `blocks_others`: a partial update would have brought other changes.
-    fn whole_refusal(&self, first: &Refusal, blocks_others: bool) -> Refusal {
-        let mut refusal = Refusal { is_transient: self.is_transient(), ..first.clone() };
-        if blocks_others {
-            refusal.failure.message.push_str("; other changes wait too, unless .rollout.toml has `partial = true`");
-        }
-        refusal
-    }
 }
 
 fn reverts_any_of(entry: &Entry, reverted: &Reverted) -> bool {
@@ -265,10 +253,10 @@ fn reverts_tree_of(entry: &Entry, reverted: &Reverted) -> bool {
 
 /// Whether a plan holds something back that an update has changed, and that a revert changes again.
 fn keeps_revert_out(revisions: &NodeRevisions, entry: &Entry, reverted: &Reverted) -> bool {
-    if revisions.holds_back(WORKING_COPY) && reverts_tree_of(entry, reverted) {
+    if revisions.held.contains_key(WORKING_COPY) && reverts_tree_of(entry, reverted) {
         return true;
     }
-    entry.services.iter().any(|service| revisions.holds_back(service) && reverted.services.contains_key(service))
+    entry.services.iter().any(|service| revisions.held.contains_key(service) && reverted.services.contains_key(service))
 }
 
 fn go_back(entry: &Entry, cause: &Refusal) -> Next {
@@ -279,7 +267,7 @@ fn go_back(entry: &Entry, cause: &Refusal) -> Next {
 pub(crate) fn describe(revisions: &NodeRevisions) -> String {
     let mut parts = Vec::new();
     let mut waiting = Vec::new();
-    for (name, held) in revisions.held.iter().filter(|(name, _)| revisions.holds_back(name)) {
+    for (name, held) in &revisions.held {
         match &held.behind {
             None => parts.push(held.reason.clone()),
             Some(_) if name == WORKING_COPY => {}

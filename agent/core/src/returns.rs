@@ -33,8 +33,7 @@ pub(crate) struct Return {
     pub(crate) moves_tree: bool,
     /// The target that is not tried again. Without one, the node waits for the cluster's decision.
     pub(crate) rejects: Option<Goal>,
-    /// The plan afterwards, on a node that takes partial updates. The record of other nodes can only say that all
-    /// services have gone back, or none.
+    /// The plan afterwards. Without it, the record can only say that all services have gone back, or none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     partial: Option<NodeRevisions>,
     /// Present if the update is taken back only in part: its services that stay. It keeps its entry for them.
@@ -49,14 +48,14 @@ pub(crate) struct Return {
 }
 
 impl Return {
-    /// `allows_partial`: the servers have said that this node takes partial updates. `plan` is the accepted one.
+    /// `has_survey`: the servers have said what ties the services. `plan` is the accepted one.
     pub(crate) fn new(
         entry: Entry,
         accepted: &NodeRevisions,
         plan: &Services,
         failure: Failure,
         rejects: Option<Goal>,
-        allows_partial: bool,
+        has_survey: bool,
     ) -> Self {
         let before = entry.before();
         let is_newest = entry.after().runs_like(accepted);
@@ -66,7 +65,7 @@ impl Return {
         } else {
             entry.needs_tree && is_earlier(before.tree(), accepted.tree())
         };
-        let is_partial = allows_partial || entry.partial.is_some() || !accepted.is_uniform();
+        let is_partial = has_survey || entry.partial.is_some() || !accepted.is_uniform();
         let partial = if !is_partial {
             None
         } else if moves_tree && is_newest {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ec_wire::changes::WORKING_COPY;
 use ec_wire::report::{HeldService, Partial};
-use ec_wire::{GLOBAL, Head, Pins, Target};
+use ec_wire::{Head, Pins, Target};
 use serde::{Deserialize, Serialize};
 
 /// Revision and commit by repository.
@@ -15,14 +15,32 @@ pub type Revisions = BTreeMap<String, u64>;
 
 /// The revisions that the files of a node come from.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "StoredRevisions")]
 pub struct NodeRevisions {
     /// Those of all services that are neither pinned nor held. Empty on a new node.
     pub revisions: Heads,
-    #[serde(default, skip_serializing_if = "Pins::is_empty")]
+    #[serde(skip_serializing_if = "Pins::is_empty")]
     pub pins: Pins,
-    /// The services that do not run what is due for them, by name: they have failed, wait, or [stay](HeldService::stays).
+    /// The services that do not run what is due for them, by name: they have failed, or wait.
     /// The working copy is among them as [`WORKING_COPY`].
     pub held: BTreeMap<String, HeldService>,
+}
+
+#[derive(Deserialize)]
+struct StoredRevisions {
+    revisions: Heads,
+    #[serde(default)]
+    pins: Pins,
+    held: BTreeMap<String, HeldService>,
+}
+
+impl From<StoredRevisions> for NodeRevisions {
+    /// Version 6 has listed a service that [stays](HeldService::stays) among the held ones. That is a pin.
+    fn from(StoredRevisions { revisions, mut pins, mut held }: StoredRevisions) -> Self {
+        let staying = held.extract_if(.., |_, service| service.stays(&revisions));
+        pins.extend(staying.map(|(name, service)| (name, service.runs)));
+        Self { revisions, pins, held }
+    }
 }
 
 impl NodeRevisions {
@@ -39,21 +57,6 @@ impl NodeRevisions {
     /// Whether all services run the same revisions.
     pub(crate) fn is_uniform(&self) -> bool {
         self.is_whole() && self.pins.is_empty()
-    }
-
-    /// Whether no service has failed or waits.
-    pub(crate) fn is_complete(&self) -> bool {
-        self.held.values().all(|held| held.stays(&self.revisions))
-    }
-
-    /// Whether a service has failed or waits.
-    pub(crate) fn holds_back(&self, service: &str) -> bool {
-        self.held.get(service).is_some_and(|held| !held.stays(&self.revisions))
-    }
-
-    /// Returns the services that stay at later revisions than the others.
-    pub(crate) fn staying(&self) -> impl Iterator<Item = &String> {
-        self.held.keys().filter(|name| !self.holds_back(name))
     }
 
     /// Whether the node has never accepted anything.
@@ -131,16 +134,6 @@ pub(crate) fn target_at(serial: u64, repos: &Heads) -> Target {
     Target::new(serial, repos.clone(), Pins::new())
 }
 
-/// Returns these revisions with the target's revision of `global`, if that is later. The entries of pools arrive in that
-/// way, past all rollouts.
-pub(crate) fn with_entries_of(heads: &Heads, target: &Heads) -> Heads {
-    let mut forwarded = heads.clone();
-    if let Some(later) = target.get(GLOBAL).filter(|head| head.revision > revision_in(heads, GLOBAL)) {
-        forwarded.insert(GLOBAL.to_owned(), later.clone());
-    }
-    forwarded
-}
-
 /// Returns the revision of one repository, or 0.
 pub(crate) fn revision_in(heads: &Heads, repo: &str) -> u64 {
     heads.get(repo).map_or(0, |head| head.revision)
@@ -149,4 +142,20 @@ pub(crate) fn revision_in(heads: &Heads, repo: &str) -> u64 {
 #[cfg(test)]
 pub(crate) fn heads(revision: u64) -> Heads {
     Heads::from([("default".to_owned(), Head { revision, commit: format!("c{revision}") })])
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn service_that_stayed_is_read_as_pinned() {
+        let waiting = HeldService { runs: heads(3), behind: Some("web".into()), ..HeldService::default() };
+        let stored =
+            serde_json::json!({ "revisions": heads(4), "held": { "db": { "runs": heads(6) }, "app": waiting } });
+        let read: NodeRevisions = serde_json::from_value(stored).unwrap();
+        assert_eq!(read.pins, [("db".to_owned(), heads(6))].into());
+        assert_eq!(read.held, [("app".to_owned(), waiting)].into());
+    }
 }

@@ -239,7 +239,7 @@ mod tests {
             let parts = vec![CommitPart { repo: "default".into(), revision, undone: None }];
             effects.push(CommitEffect { parts, services: services.iter().map(|name| (*name).to_owned()).collect() });
         }
-        survey.changes = NodeChanges { partial: true, commits: Some(effects) };
+        survey.changes.commits = Some(effects);
         survey
     }
 

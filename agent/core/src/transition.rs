@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ec_wire::Target;
 
-use crate::revisions::{target_at, with_entries_of};
+use crate::revisions::target_at;
 use crate::{Entry, Heads, MachinePath, Migration, NodeRevisions, Revisions, TreePath};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -83,16 +83,6 @@ pub(crate) struct Transition {
 impl Transition {
     pub(crate) fn target(&self) -> Target {
         self.to.target(self.serial)
-    }
-
-    /// Returns the services that stay at later revisions than the others, and get the new entries of a pool. No other held
-    /// service moves in an update.
-    pub(crate) fn forwarded(&self) -> BTreeSet<&String> {
-        let gets_entries = |name: &&String| {
-            let before = self.from.of(name);
-            before != self.to.of(name) && with_entries_of(before, &self.to.revisions) == *self.to.of(name)
-        };
-        self.to.staying().filter(gets_entries).collect()
     }
 
     /// Whether a rollback leads to other revisions than those that have failed.

@@ -1,8 +1,8 @@
 //! The accepted updates that may still be taken back. The driver keeps them in `way-back.json`.
 //!
-//! An update has an entry while one of its revisions waits for a confirmation, or while its rollout runs. The entry is
-//! durable before the update changes anything, so it survives the reboot that an operator may try on a machine which the
-//! update has cut off.
+//! An update has an entry while one of its revisions waits for a confirmation, while its rollout runs, or until its
+//! services have passed their `health`. The entry is durable before the update changes anything, so it survives the reboot that
+//! an operator may try on a machine which the update has cut off.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -14,7 +14,7 @@ use crate::entry::{Deadline, Entry, Sides, timer, verified_by};
 use crate::returns::Return;
 use crate::revisions::revision_in;
 use crate::ties::Split;
-use crate::{Followed, Goal, Heads, NodeRevisions, Now};
+use crate::{Followed, Goal, Heads, NodeRevisions, Now, Probations};
 
 /// How long after the cluster's deadline a node goes back that hears no leader. A cluster that works has sent its pins
 /// by then.
@@ -96,7 +96,8 @@ impl WayBack {
             }
         }
         let in_rings = newest.timers.in_rings && !from.runs_like(to);
-        if !in_rings && unconfirmed.is_empty() {
+        let may_break = !from.is_empty() && !from.runs_like(to);
+        if !in_rings && !may_break && unconfirmed.is_empty() {
             return None;
         }
         let is_uniform = from.is_uniform() && to.is_uniform();
@@ -165,8 +166,8 @@ impl WayBack {
     }
 
     /// Drops what has become final, or was reverted, now that the node has tried this target.
-    pub(crate) fn release(&mut self, goal: &Goal, timers: &Timers) {
-        self.entries.retain(|entry| entry.is_provisional(goal, timers));
+    pub(crate) fn release(&mut self, goal: &Goal, timers: &Timers, probations: &Probations) {
+        self.entries.retain(|entry| entry.is_provisional(goal, timers) || entry.is_on_probation(goal, probations));
         for entry in &mut self.entries {
             entry.unconfirmed.retain(|deadline| timer(timers, &deadline.repo, deadline.revision).is_some());
         }
@@ -288,11 +289,8 @@ mod tests {
         let at = |seconds| now.instant + Duration::from_secs(seconds);
         let mut way_back = WayBack::default();
         let first = unconfirmed(Some(600_000), at(0));
-        assert_eq!(
-            way_back.offer(&whole(5), &whole(6), &BTreeSet::new(), &first, now),
-            None,
-            "an earlier update brought it"
-        );
+        let later = way_back.offer(&whole(5), &whole(6), &BTreeSet::new(), &first, now).unwrap();
+        assert_eq!(later.deadline(), None, "an earlier update brought it");
         way_back.add(way_back.offer(&whole(4), &whole(5), &BTreeSet::new(), &first, now).unwrap());
         way_back.settle(&whole(5));
         assert!(way_back.overdue(at(629)).is_none() && way_back.overdue(at(630)).is_some());
@@ -304,7 +302,7 @@ mod tests {
         let mut restarted: WayBack = serde_json::from_value(serde_json::to_value(&way_back).unwrap()).unwrap();
         restarted.resume_timers(Now { wall: now.wall + Duration::from_secs(100), ..now });
         assert!(restarted.overdue(at(829)).is_none() && restarted.overdue(at(830)).is_some());
-        restarted.release(&first.goal(), &Timers::default());
+        restarted.release(&first.goal(), &Timers::default(), &Probations::new());
         assert_eq!(restarted.deadline(), None);
     }
 

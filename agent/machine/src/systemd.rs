@@ -174,6 +174,7 @@ fn adapted_to(command: &UnitReload, units: &[Unit], past: Past) -> Adapted {
 
 /// What is read of each unit.
 const PROPERTIES: &[&str] = &[
+    "NRestarts",
     "LoadState",
     "ActiveState",
     "SubState",

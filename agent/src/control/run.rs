@@ -69,7 +69,7 @@ impl RunRequest {
                 });
             }
             Ok(Admitted::Restart(service)) => {
-                let _ = answer.send(driver.restart(service, order.force, &transcript).await);
+                let _ = answer.send(driver.restart(service, &order, &transcript).await);
             }
             Err(refusal) => {
                 let _ = answer.send(Err(refusal));

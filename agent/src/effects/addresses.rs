@@ -65,10 +65,25 @@ impl Effects {
         }
     }
 
-    pub(super) async fn give_way_for_restart(&self, service: &Service) {
+    pub(super) async fn give_way_for_restart(&mut self, service: &Service) {
         let name = &service.name;
-        if !self.checks_of(service).await.is_empty() && !self.hand_over(&format!("the agent restarts {name}")).await {
+        if self.checks_of(service).await.is_empty() {
+            return;
+        }
+        if self.handed_over.is_none() {
+            self.handed_over = Some(self.servable_addresses().await);
+        }
+        if !self.hand_over(&format!("the agent restarts {name}")).await {
             tracing::warn!(service = name, "it is restarted although this node still has virtual addresses");
+        }
+    }
+
+    pub(super) async fn take_back_after_restart(&mut self) {
+        let Some(addresses) = self.handed_over.take() else { return };
+        // The checks of these addresses may wait for a probe of the service.
+        self.turn = None;
+        if !self.take_back(&addresses).await {
+            tracing::warn!("this node cannot serve all of its virtual addresses again yet");
         }
     }
 
@@ -90,7 +105,7 @@ impl Effects {
     }
 
     /// Stops giving way. Returns false unless the node can soon serve these addresses again.
-    pub(super) async fn take_back(&self, addresses: &BTreeSet<String>) -> bool {
+    pub(super) async fn take_back(&mut self, addresses: &BTreeSet<String>) -> bool {
         self.end_giving_way();
         wait_until(|ownership| servable(ownership, &self.tree.node).is_superset(addresses)).await
     }
@@ -106,7 +121,8 @@ impl Effects {
         checks.filter(|check| is_check_of(check, &service.name) || has_port(check)).cloned().collect()
     }
 
-    pub(super) fn end_giving_way(&self) {
+    pub(super) fn end_giving_way(&mut self) {
+        self.handed_over = None;
         self.order(Order::give_way).inspect(|order| write(order, None));
     }
 

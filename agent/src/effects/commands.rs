@@ -3,6 +3,7 @@
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use agent_core::work::commands::{Command, CommandKind, Ran};
 use agent_core::{Halt, Service};
@@ -14,6 +15,7 @@ use ec_wire::{StepReport, Target};
 use super::Effects;
 use super::error::UpdaterError;
 use crate::services::command::{CommandLine, Role, why_failed};
+use crate::services::crashes::{self, Crashes};
 use crate::services::isolate::{self, View};
 use crate::services::leftover::since_boot;
 use crate::services::running::Units;
@@ -22,6 +24,8 @@ use crate::stop::Stop;
 
 /// In the data directory: for each service the list that `EC_CHANGED` names.
 pub(super) const CHANGED: &str = "changed";
+/// A hold counts the crashes every few seconds. An older count is of another hold.
+const SAME_HOLD: Duration = Duration::from_secs(120);
 
 /// The agent stops, so the commands say nothing about the revision. The next start runs them again.
 pub(super) struct Interrupted;
@@ -43,6 +47,7 @@ impl Effects {
         let Command { service, target, undoes, kind } = command;
         self.take_turn(&service.name).await;
         let mut scratch = None;
+        let mut crashed = None;
         match kind {
             CommandKind::BeginLoading { reloads } => self.begin_loading(&service.name, reloads),
             CommandKind::Check { is_sealed: true } | CommandKind::CheckPaths { is_sealed: true, .. } => {
@@ -50,14 +55,29 @@ impl Effects {
                 scratch = Some(made.map_err(|error| UpdaterError::Install(error.into()))?);
             }
             CommandKind::Prove { .. } => self.suspend_proofs(),
+            CommandKind::FindCrash => crashed = self.find_crash(&service).await,
             // A download takes long, and the probes have to go on meanwhile.
             CommandKind::Fetch(_) => self.turn = None,
             _ => {}
         }
         let mut running =
             CommandRunner { effects: self, service, target, undoes, stop, touched: Vec::new(), ran: Ran::default() };
-        running.run(kind, scratch.as_deref()).await.map_err(|Interrupted| Halt::Interrupted)?;
+        let ended = match crashed {
+            Some(unit) => running.record_crash(unit).await,
+            None => running.run(kind, scratch.as_deref()).await,
+        };
+        ended.map_err(|Interrupted| Halt::Interrupted)?;
         Ok(running.ran)
+    }
+
+    /// Returns a unit that has crashed since the last call.
+    async fn find_crash(&mut self, service: &Service) -> Option<String> {
+        let counted = Crashes::count(&crashes::units_of(service)?).await;
+        let (earlier, at) = self.crashes.insert(service.name.clone(), (counted.clone(), Instant::now()))?;
+        if at.elapsed() > SAME_HOLD {
+            return None;
+        }
+        counted.since(&earlier).cloned()
     }
 
     async fn take_turn(&mut self, service: &str) {
@@ -72,6 +92,7 @@ impl Effects {
         // reload would wait for the agent's start.
         service_manager::notify_ready();
         self.suspend_proofs();
+        self.crashes.remove(service);
         self.turns.of(service).reloaded.notify_one();
         if reloads {
             self.reloaded.insert(service.to_owned(), since_boot());
@@ -83,7 +104,7 @@ impl CommandRunner<'_> {
     /// `scratch` is the directory for the mounts of a sealed check.
     async fn run(&mut self, kind: CommandKind, scratch: Option<&Path>) -> Result<(), Interrupted> {
         let report = match kind {
-            CommandKind::BeginLoading { .. } => None,
+            CommandKind::BeginLoading { .. } | CommandKind::FindCrash => None,
             CommandKind::SetUp(setup) => self.set_up(&setup).await,
             CommandKind::Check { .. } => {
                 Some(self.staged(Role::Check, &self.service.check, scratch).run(self.stop).await)
@@ -124,6 +145,15 @@ impl CommandRunner<'_> {
             Some(report) => self.record(report).await,
             None => Ok(()),
         }
+    }
+
+    /// Reports a crash as a failed `verify`, which gets the end of the unit's log.
+    async fn record_crash(&mut self, unit: String) -> Result<(), Interrupted> {
+        let output = format!("the unit {unit} has crashed");
+        self.touched = vec![unit];
+        let step = Role::Verify.name().to_owned();
+        let service = self.service.name.clone();
+        self.record(StepReport { service, step, ok: false, exit: None, duration_ms: 0, output }).await
     }
 
     /// Returns a command that runs in a namespace where the staged tree is bound over the working copy.

@@ -40,7 +40,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use agent_core::{Heads, InstallEntry};
 use ec_client::update::UpdateError;
@@ -60,6 +60,7 @@ use crate::drift::Watched;
 use crate::facts::Gatherer;
 use crate::install::{Installer, Preview};
 use crate::report::Reporter;
+use crate::services::crashes::Crashes;
 use crate::services::health::Watcher;
 use crate::services::turns::Turns;
 use crate::stop::Stop;
@@ -85,6 +86,10 @@ pub(crate) struct Effects {
     turns: Turns,
     /// The service whose commands run, and which is not probed meanwhile.
     turn: Option<(String, OwnedMutexGuard<()>)>,
+    /// The addresses that this node could serve before it gave way for a restart in an update.
+    handed_over: Option<BTreeSet<String>>,
+    /// By service: the last count during a hold and its time, unless the service was loaded since.
+    crashes: BTreeMap<String, (Crashes, Instant)>,
     runs: Runs,
     /// When each service's last reload began: see `EC_RELOADED`.
     reloaded: BTreeMap<String, String>,
@@ -150,6 +155,8 @@ impl Effects {
             underway: Underway::default(),
             writes: Writes::new(),
             turn: None,
+            handed_over: None,
+            crashes: BTreeMap::new(),
             runs: Runs::default(),
             reloaded: BTreeMap::new(),
             reached: None,

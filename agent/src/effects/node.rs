@@ -26,6 +26,7 @@ impl Effects {
             NodeWork::SetUnready(why) => self.set_unready(why.as_deref()),
             NodeWork::GiveWay(service) => self.give_way(&service).await,
             NodeWork::GiveWayForRestart(service) => self.give_way_for_restart(&service).await,
+            NodeWork::TakeAddressesBack => self.take_back_after_restart().await,
             NodeWork::EndGivingWay => self.end_giving_way(),
         }
     }

@@ -72,15 +72,17 @@ impl<S> agent_core::Host for RealMachine<'_, S> {
     }
 
     async fn observe(&mut self) -> Result<Observed, Halt> {
+        let states = self.effects.reporter.states();
         let mut seen = Observed {
             now: (self.clock)(),
             tree: self.effects.tree.base()?,
             healthy: Default::default(),
             working: Default::default(),
             failing: Default::default(),
+            probations: states.probation_failures(),
             is_stopping: self.effects.stop.is_requested(),
         };
-        for (name, service) in self.effects.reporter.states().services {
+        for (name, service) in states.services {
             if service.state == ServiceHealth::Healthy {
                 seen.healthy.insert(name.clone());
             }

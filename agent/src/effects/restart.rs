@@ -19,7 +19,7 @@ use agent_recipes::is_restartable;
 use config_plan::reload::UnitReload;
 use ec_wire::error::Failure;
 use ec_wire::name_lists::with_commas;
-use ec_wire::runs::NO_SERVICE;
+use ec_wire::runs::{NO_SERVICE, RunOrder};
 use ec_wire::{ServiceHealth, Target};
 
 use super::addresses::await_checks;
@@ -30,6 +30,8 @@ use super::{Effects, units};
 
 /// Edited files that a refusal names.
 const NAMED_EDITS: usize = 5;
+/// How long the service has to run on the first of several nodes, as in the first ring of a rollout.
+const HOLD: Duration = Duration::from_secs(10);
 
 struct Restart<'a> {
     effects: &'a mut Effects,
@@ -38,6 +40,8 @@ struct Restart<'a> {
     target: Target,
     /// The caller insists.
     is_forced: bool,
+    /// How long the service has to run after its restart.
+    settle: Duration,
     transcript: &'a Transcript,
 }
 
@@ -45,12 +49,16 @@ impl Driver {
     pub(crate) async fn restart(
         &mut self,
         service: Arc<Service>,
-        is_forced: bool,
+        order: &RunOrder,
         transcript: &Transcript,
     ) -> Result<(), Failure> {
         let repos = self.ledger().accepted().of(&service.name).clone();
         let target = Target { serial: self.ledger().record.applied_serial, repos, ..Target::default() };
-        let mut restart = Restart { effects: &mut self.effects, service, target, is_forced, transcript };
+        // The hold has to fit into the timeout of `verify`, together with the start.
+        let hold = if order.hold { HOLD.min(service.timeout / 2) } else { Duration::ZERO };
+        let settle = service.settle.max(hold);
+        let mut restart =
+            Restart { effects: &mut self.effects, service, target, is_forced: order.force, settle, transcript };
         let outcome = restart.run().await;
         self.effects.turn = None;
         outcome
@@ -168,7 +176,7 @@ impl Restart<'_> {
         self.step(CommandKind::BeginLoading { reloads: true }).await?;
         self.step(CommandKind::Restart(units.clone())).await?;
         self.transcript.say(&format!("restarted {}", units.join(", ")));
-        self.step(CommandKind::Verify { units, settle: self.service.settle }).await?;
+        self.step(CommandKind::Verify { units, settle: self.settle }).await?;
         if !self.service.verify.is_empty() {
             self.transcript.say("verify has passed");
         }

@@ -25,6 +25,7 @@ use tokio::task::JoinSet;
 
 pub(crate) use self::prober::Prober;
 use super::command::{CommandLine, Role, TERM_GRACE, why_failed};
+use super::crashes::{self, CrashLoop, Crashes};
 use super::leftover;
 use super::turns::Turns;
 use crate::report::Reporter;
@@ -149,8 +150,7 @@ impl Probe {
     /// `None` if there is nothing to measure.
     fn of(service: &Service) -> Option<Probe> {
         let watch = service.watch.clone()?;
-        let reloaded = service.unit_reload.as_ref().map(UnitReload::for_watching);
-        let units = reloaded.or_else(|| UnitReload::of_units(&service.units));
+        let units = crashes::units_of(service);
         (watch.health.is_some() || units.is_some()).then_some(Probe { watch, units })
     }
 
@@ -158,6 +158,7 @@ impl Probe {
         let Environment { reporter, turns, stop, .. } = &environment;
         let (turn, mut streak) = (turns.of(&service), Streak::default());
         let mut unanswered = Duration::ZERO;
+        let mut crash_loop = CrashLoop::default();
         environment.versions.begin(&service, &self.watch);
         while !stop.is_requested() {
             let by_update = stop.child();
@@ -172,6 +173,12 @@ impl Probe {
             }
             if by_update.is_requested() && found.state == ServiceHealth::Failing && !found.unit_down {
                 found.reason = Some(format!("health gave no answer within {}", self.watch.timeout));
+            }
+            if reporter.states().probations.get(&service).is_some_and(Probation::is_undecided) {
+                // What has crashed before an update says nothing about it.
+                crash_loop = CrashLoop::default();
+            } else if found.state == ServiceHealth::Healthy {
+                found = self.find_loop(&mut crash_loop).await.unwrap_or(found);
             }
             let known = reporter.states().services.remove(&service).unwrap_or_default();
             // A shutdown says nothing about the service, and neither does a failure before the boot has ended.
@@ -212,6 +219,17 @@ impl Probe {
             };
             drop(tokio::time::timeout(with_jitter(pause), is_due).await);
         }
+    }
+
+    /// Returns the state of a service whose program is in a loop of crashes.
+    async fn find_loop(&self, crash_loop: &mut CrashLoop) -> Option<ServiceState> {
+        let unit = crash_loop.note(Crashes::count(self.units.as_ref()?).await, Instant::now())?;
+        Some(ServiceState {
+            state: ServiceHealth::Failing,
+            reason: Some(format!("the unit {unit} restarts again and again")),
+            unit: Some(unit.clone()),
+            ..ServiceState::default()
+        })
     }
 
     async fn run(&self, service: &str, environment: &Environment, stop: &Stop) -> ServiceState {

@@ -1,6 +1,7 @@
 //! How the commands of services run, and how services are watched.
 
 pub(super) mod command;
+pub(super) mod crashes;
 pub(super) mod health;
 pub mod isolate;
 pub(super) mod leftover;

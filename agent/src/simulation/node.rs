@@ -349,7 +349,9 @@ impl Servers for Connection<'_> {
 
     async fn changes(&self, node: &str, request: &ChangesRequest) -> Option<NodeChanges> {
         let mut changes = self.leader?.changes(&node.parse().unwrap(), request).unwrap();
-        changes.partial &= !matches!(self.broken, Some(Promise::Alone | Promise::Spared));
+        if matches!(self.broken, Some(Promise::Alone | Promise::Spared)) {
+            changes.commits = None;
+        }
         Some(changes)
     }
 

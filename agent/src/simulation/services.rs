@@ -32,7 +32,7 @@ fn share_commit(leader: &Leader, node: &str, services: [&str; 2], from: At, to: 
     false
 }
 
-/// Checks a node that may take partial updates, and has tried its target.
+/// Checks a node that has tried its target.
 pub(super) fn check_alone(leader: &Leader, node: &Node) -> Result<(), Violation> {
     let Some(rejected) = node.record().rejected.as_ref() else { return Ok(()) };
     // The servers cannot tell which lost commit has changed what, so all services stay.
@@ -48,8 +48,7 @@ pub(super) fn check_alone(leader: &Leader, node: &Node) -> Result<(), Violation>
     let accepted = node.record().accepted();
     let how = || format!("{} holds {accepted:?}: {}", node.name, report.detail);
     require(accepted.revisions == rejected.repos, Promise::Alone, how)?;
-    let behind = accepted.held.iter().filter(|(name, held)| *name != WORKING_COPY && !held.stays(&accepted.revisions));
-    let held: Vec<&str> = behind.map(|(name, _)| name.as_str()).collect();
+    let held: Vec<&str> = accepted.held.keys().map(String::as_str).filter(|name| *name != WORKING_COPY).collect();
     let oldest = [0, 1].map(|repo| held.iter().map(|name| at(accepted.of(name))[repo]).min().unwrap_or(0));
     for name in held.iter().filter(|name| accepted.held[**name].behind.is_some()) {
         let is_tied_to = |other: &&str| {

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Instant;
 
-use agent_core::{AgentReport, Unverified};
+use agent_core::{AgentReport, Probations, Unverified};
 use ec_daemon::os::files::FileError;
 use ec_wire::error::Chain;
 use ec_wire::report::{HeldService, Partial, SKIPPED_HEALTH};
@@ -104,6 +104,17 @@ impl States {
     pub(crate) fn failing(&self) -> Vec<String> {
         let failing = self.services.iter().filter(|(_, service)| service.state == ServiceHealth::Failing);
         failing.map(|(name, _)| name.clone()).collect()
+    }
+
+    /// Returns the services on probation, each with the reason if it has failed that.
+    pub(crate) fn probation_failures(&self) -> Probations {
+        self.probations.iter().map(|(name, probation)| (name.clone(), probation.reported.failure.clone())).collect()
+    }
+
+    /// Returns the names of the services that have failed their probation.
+    pub(crate) fn broken(&self) -> Vec<String> {
+        let decided = self.probations.iter().filter(|(_, probation)| !probation.is_undecided());
+        decided.map(|(name, _)| name.clone()).collect()
     }
 
     /// Records the result of probes.

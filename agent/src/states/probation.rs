@@ -6,7 +6,7 @@
 //! * A probation is decided within `health_fall` or `health_rise` equal results after the warm-up. It also ends when the
 //!   service has no probes any more. One with a failure lasts until the service recovers.
 //!
-//! Non-goals: delaying the next update, and going back. The update is accepted, whatever the probes find.
+//! Non-goal: delaying the next update. The update is accepted first, and the core takes it back if the probation fails.
 
 use std::time::{Duration, Instant};
 

@@ -1,12 +1,13 @@
-//! The changes of a service that decide when its node gets a rollout.
+//! The changes of a service that decide when its node gets a rollout, and whether it may be pinned.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use config_documents::FilesError;
 use config_documents::schema::databases::role_of_password;
+use config_documents::schema::logins::{self, People};
 use config_documents::schema::migration::Migration;
 
-use crate::{Change, FileDiff, NodeSpec, ServiceDiff, ServicePlan};
+use crate::{Change, FileDiff, NodeSpec, PlannedFile, ServiceDiff, ServicePlan};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Constraint {
@@ -31,6 +32,17 @@ impl Change<'_> {
         }
         Ok(constraints)
     }
+
+    /// Whether someone loses access to a node by the change of this service.
+    pub fn takes_access_away(&self, spec: &NodeSpec, service: &str) -> Result<bool, FilesError> {
+        let diff = self.diff_or_whole(spec)?;
+        let services = diff.services();
+        let named = services.iter().filter(|one| one.service().name() == service && one.after.is_some());
+        let files: Vec<FileDiff<'_>> = named.flat_map(ServiceDiff::files).collect();
+        let before = people(files.iter().filter_map(|file| file.before.as_deref()));
+        let after = people(files.iter().filter_map(|file| file.after.as_deref()));
+        Ok(before.zip(after).is_some_and(|(before, after)| logins::takes_access_away(&before, &after)))
+    }
 }
 
 fn constraint_of(service: &ServiceDiff<'_, '_>) -> Option<Constraint> {
@@ -48,4 +60,15 @@ fn migrations(plan: Option<&ServicePlan<'_>>) -> BTreeSet<Migration> {
 fn is_other_password(file: &FileDiff<'_>) -> bool {
     let is_password = file.file().path().is_some_and(|path| role_of_password(&path).is_some());
     is_password && file.sides().count() == 2 && file.differs().unwrap_or(true)
+}
+
+/// Returns the people whom some files list for the recipe `logins`. `None` if its check would refuse a list.
+fn people<'f, 'a: 'f>(files: impl Iterator<Item = &'f PlannedFile<'a>>) -> Option<People> {
+    let mut people = People::new();
+    for file in files {
+        if file.destination.as_ref().is_some_and(|place| place.to == logins::DIRECTORY) && !file.source.is_absent {
+            people.extend(toml::from_slice::<People>(&file.content().ok()?.data).ok()?);
+        }
+    }
+    Some(people)
 }

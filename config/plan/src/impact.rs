@@ -16,6 +16,8 @@ pub struct Impact {
     pub services: BTreeSet<String>,
     /// Which of `duravip` and `logd` have work on the node, and get another configuration.
     pub daemons: BTreeSet<String>,
+    /// Those of them that have no work afterwards, and so need not run.
+    pub idle_daemons: BTreeSet<String>,
     /// By service: a file of a more specific layer that takes the place of a changed one.
     pub overridden: BTreeMap<String, String>,
     /// A file in one of the node's layers has changed. A program that no service declares may read it.
@@ -27,14 +29,20 @@ impl<'a> Change<'a> {
         let diff = self.diff_or_whole(spec)?;
         let tree = self.after().tree(&spec.name, &spec.subcluster);
         let mut daemons = BTreeSet::new();
+        let mut idle_daemons = BTreeSet::new();
         for kind in [DocumentKind::Duravip, DocumentKind::Logd] {
             if self.reconfigures(kind, &diff, spec, &tree) {
-                daemons.insert(kind.file_name().trim_end_matches(".toml").to_owned());
+                let name = kind.file_name().trim_end_matches(".toml");
+                daemons.insert(name.to_owned());
+                if !has_work(kind, spec, &tree) {
+                    idle_daemons.insert(name.to_owned());
+                }
             }
         }
         Ok(Impact {
             services: changed_names(&diff, self.changed(), |_| false),
             daemons,
+            idle_daemons,
             overridden: overridden(&diff, self.changed()),
             is_in_layers: self.is_in_layers(spec),
         })

@@ -246,7 +246,8 @@ async fn read(client: &ConfigClient, repo: &str, revision: Option<RevisionSpec>)
 }
 
 async fn read_newest(client: &ConfigClient, repo: &str, extent: Extent<'_>) -> Result<Vec<Rollout>, CommandError> {
-    let head = client.head(repo).await?;
+    // A server that lags behind would name an earlier revision.
+    let head = client.confirmed_head(repo).await?;
     let newest = client.rollout_in(repo, &RevisionSpec::Number(head.revision), extent).await?;
     let first = newest.subclusters.iter().find_map(|stage| stage.behind);
     Ok(match first {

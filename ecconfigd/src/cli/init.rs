@@ -56,14 +56,16 @@ pub(super) async fn run(options: Init) -> Result<(), Failure> {
         ));
     }
     report.notes.extend(options.consent.record());
+    let mut failure = None;
     if let Some(units) = start_units(&init_options.data, &report.node, &init_options.subcluster) {
+        failure = units.failure();
         report.next = units.next();
         report.started = units.units;
         report.notes.extend(units.problem);
     }
     print_end(options.json.then_some(&report), &report.started, &report.next)?;
     print_notes(&report.notes);
-    Ok(())
+    failure.map_or(Ok(()), |message| Err(Failure::new(message)))
 }
 
 /// Returns the message, the hint and the exit status.

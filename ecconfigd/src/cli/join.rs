@@ -73,14 +73,16 @@ pub(super) async fn run(options: Join) -> Result<(), Failure> {
         ));
     }
     report.notes.extend(options.consent.record());
+    let mut failure = None;
     if let Some(units) = start_units(&join_options.data, &report.node, &report.subcluster) {
+        failure = units.failure();
         report.next = units.next();
         report.started = units.units;
         report.notes.extend(units.problem);
     }
     print_end(options.json.then_some(&report), &report.started, &report.next)?;
     print_notes(&report.notes);
-    Ok(())
+    failure.map_or(Ok(()), |message| Err(Failure::new(message)))
 }
 
 fn join_token(options: &Join) -> Result<JoinToken, Failure> {

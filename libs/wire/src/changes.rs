@@ -30,7 +30,7 @@ pub struct ChangesRequest {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct NodeChanges {
-    /// Whether the node may take a part of its target.
+    /// Always true. Without it, an agent of the previous release could not join.
     pub partial: bool,
     /// Oldest first. Absent if the servers cannot tell, as for revisions that a restore has lost.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -64,6 +64,9 @@ pub struct RunRequest {
     /// For `restart`: also start a stopped service, and load edits by hand.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub force: bool,
+    /// For `restart`: the service has to run for ten seconds, because other nodes follow.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub hold: bool,
     /// Only check the request, and return the nodes that it would go to.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub dry_run: bool,
@@ -87,6 +90,7 @@ pub struct RunOrder {
     pub command: String,
     pub values: BTreeMap<String, String>,
     pub force: bool,
+    pub hold: bool,
     pub caller: RunCaller,
 }
 

@@ -10,6 +10,9 @@
 //! It makes no difference what has moved the working copy. A revision that was pulled or committed on this node goes
 //! through the same services, because the agent compares with the plan that it has accepted.
 
+use std::collections::BTreeMap;
+
+use config_documents::schema::logins::has_lists;
 use std::collections::BTreeSet;
 
 use ec_wire::changes::WORKING_COPY;
@@ -107,7 +110,7 @@ impl<'a> Attempt<'a> {
             self.take_back_overdue(entry);
         } else if self.cx.ledger.way_back.stays_back(self.situation.newest.as_ref().map(|newest| &newest.timers)) {
             return Ok(Turn::NothingDue);
-        } else if self.watch_hold().await? == Turn::NothingDue {
+        } else if self.watch_health().await? == Turn::NothingDue {
             return self.follow_goal().await;
         }
         Ok(Turn::Acted)
@@ -167,41 +170,49 @@ impl<'a> Attempt<'a> {
         self.begin_return(entry, Failure { message, ..Failure::default() }, None);
     }
 
-    /// A node that has passed has to stay healthy until the rollout ends.
-    async fn watch_hold(&mut self) -> Result<Turn, Halt> {
+    /// A service has to pass its `health` after an update. In a ring, it has to stay healthy until the rollout ends.
+    async fn watch_health(&mut self) -> Result<Turn, Halt> {
         let is_verify_due = std::mem::take(&mut self.agenda.is_verify_due);
         let Some(newest) = self.situation.newest.clone() else { return Ok(Turn::NothingDue) };
         let goal = newest.goal();
         let accepted = self.cx.ledger.accepted();
-        let is_its = |entry: &&Entry| entry.in_rings && entry.to == goal.repos && entry.to == accepted.revisions;
+        let is_its = |entry: &&Entry| entry.to == goal.repos && entry.to == accepted.revisions;
         let entries: Vec<Entry> = self.cx.ledger.way_back.entries().iter().filter(is_its).cloned().collect();
-        let mut failing = self.cx.seen.failing.clone();
-        failing.retain(|name, _| self.cx.memory.plan.get(name).is_none_or(|service| !service.health_depends_on_users));
-        if newest.timers.hold_ms.is_some() {
-            for entry in entries.iter().rev() {
-                let mut failing = failing.clone();
-                failing.retain(|name, _| !entry.is_pinned_away(name, &goal));
-                let Some((service, reason)) = entry.broken_service(&failing) else { continue };
-                // What has come after an interim goes back before it.
-                let first = if entry.after().is_interim() { entries.last().unwrap_or(entry) } else { entry };
-                self.fail_in_hold(first.clone(), goal, failed_health(service, reason));
-                return Ok(Turn::Acted);
-            }
+        for entry in entries.iter().rev() {
+            let is_holding = entry.in_rings && newest.timers.hold_ms.is_some();
+            let mut failing =
+                if is_holding { self.failing() } else { entry.failed_probations(&self.cx.seen.probations) };
+            failing.retain(|name, _| !entry.is_pinned_away(name, &goal));
+            let Some((service, reason)) = entry.broken_service(&failing) else { continue };
+            // What has come after an interim goes back before it.
+            let first = if entry.after().is_interim() { entries.last().unwrap_or(entry) } else { entry };
+            self.fail_accepted(first.clone(), goal, failed_health(service, reason));
+            return Ok(Turn::Acted);
         }
-        match entries.last() {
+        match entries.iter().rfind(|entry| entry.in_rings) {
             Some(entry) if is_verify_due => self.verify_again(entry, goal).await,
             _ => Ok(Turn::NothingDue),
         }
+    }
+
+    /// Returns the services whose failing probes can be the work of a commit, each with the reason.
+    fn failing(&self) -> BTreeMap<String, String> {
+        let mut failing = self.cx.seen.failing.clone();
+        failing.retain(|name, _| self.cx.memory.plan.get(name).is_none_or(|service| !service.health_depends_on_users));
+        failing
     }
 
     async fn verify_again(&mut self, entry: &Entry, goal: Goal) -> Result<Turn, Halt> {
         // A released agent has left the verified services only in its report.
         let reported = self.cx.ledger.record.report.as_ref().map(|report| verified_by(&report.steps));
         let Some(mut services) = entry.verified.clone().or(reported) else { return Ok(Turn::NothingDue) };
+        // A service without a `verify` can still crash.
+        let has_no_verify = |name: &&String| self.cx.memory.plan.get(name).is_some_and(|one| one.verify.is_empty());
+        services.extend(entry.worked.iter().filter(has_no_verify).cloned());
         services.retain(|name| !entry.is_pinned_away(name, &goal));
         let accepted = steps::read_accepted(&mut self.cx, goal.serial).await?;
         match steps::verify_again(&mut self.cx, &accepted, &services, &goal.target()).await {
-            Err(Setback::Failed(failure)) => self.fail_in_hold(entry.clone(), goal, *failure),
+            Err(Setback::Failed(failure)) => self.fail_accepted(entry.clone(), goal, *failure),
             // It had failed for a moment.
             Ok(()) if !self.cx.account.reports.is_empty() => self.cx.ledger.publish(),
             other => unless_halted(other)?,
@@ -209,7 +220,7 @@ impl<'a> Attempt<'a> {
         Ok(Turn::Acted)
     }
 
-    fn fail_in_hold(&mut self, entry: Entry, goal: Goal, mut failure: Failure) {
+    fn fail_accepted(&mut self, entry: Entry, goal: Goal, mut failure: Failure) {
         if self.situation.newest.as_ref().is_some_and(|newest| newest.timers.hold_ms > Some(0)) {
             failure.message.insert_str(0, "during the hold, ");
         }
@@ -220,7 +231,13 @@ impl<'a> Attempt<'a> {
         // If the rollout goes on without this node, its other services get their changes again.
         self.agenda.pursuit = Some(Pursuit::after_rejection(goal.clone(), refusal, &self.cx.seen));
         match entry.without(&failure, &self.cx.ledger.accepted()) {
-            Some(rest) => self.begin_partial_return(entry, &rest, failure, goal),
+            Some(mut rest) => {
+                // The failure of another service gives no access back.
+                for service in changed.iter().filter(|service| has_lists(&service.declaration)) {
+                    rest.revisions.held.retain(|name, held| *name != service.name || held.behind.is_none());
+                }
+                self.begin_partial_return(entry, &rest, failure, goal);
+            }
             None => self.begin_return(entry, failure, Some(goal)),
         }
     }
@@ -233,9 +250,9 @@ impl<'a> Attempt<'a> {
 
     fn begin_return(&mut self, entry: Entry, failure: Failure, rejects: Option<Goal>) {
         tracing::warn!(why = failure.message, "rolling back to an earlier state");
-        let allows_partial = self.agenda.pursuit.as_ref().is_some_and(Pursuit::allows_partial);
+        let has_survey = self.agenda.pursuit.as_ref().is_some_and(Pursuit::has_survey);
         let returning =
-            Return::new(entry, &self.cx.ledger.accepted(), &self.cx.memory.plan, failure, rejects, allows_partial);
+            Return::new(entry, &self.cx.ledger.accepted(), &self.cx.memory.plan, failure, rejects, has_survey);
         self.cx.ledger.way_back.begin_return(returning);
     }
 
@@ -263,9 +280,9 @@ impl<'a> Attempt<'a> {
     fn choose_goal(&self) -> Option<Goal> {
         let Situation { newest, has_waited, .. } = &self.situation;
         if let Some(newest) = self.followed() {
-            // The working copy says what the node has, unless it is pinned, or stays with commits that were taken back.
+            // The working copy says what the node has, unless it is pinned.
             let mut current = self.cx.ledger.accepted();
-            if !current.pins.contains_key(WORKING_COPY) && !current.staying().any(|name| name == WORKING_COPY) {
+            if !current.pins.contains_key(WORKING_COPY) {
                 current.revisions.clone_from(&self.cx.seen.tree);
             }
             return Some(Goal::with_frozen(&newest.target, &current));
@@ -369,7 +386,7 @@ impl<'a> Attempt<'a> {
         // A pursuit that has not seen the target's reverts may still need a way back.
         let is_tried = self.agenda.pursuit.as_ref().is_none_or(|pursuit| pursuit.reverted.is_some());
         if is_tried && let Some(newest) = &self.situation.newest {
-            self.cx.ledger.way_back.release(&newest.goal(), &newest.timers);
+            self.cx.ledger.way_back.release(&newest.goal(), &newest.timers, &self.cx.seen.probations);
         }
     }
 

@@ -122,7 +122,7 @@ impl Attempt<'_> {
             return Ok(());
         }
         let revisions = &accepted.transition.to;
-        let is_complete = !self.agenda.is_install_due && !revisions.is_empty() && revisions.is_complete();
+        let is_complete = !self.agenda.is_install_due && !revisions.is_empty() && revisions.is_whole();
         unless_halted(steps::keep_up(&mut self.cx, accepted, is_complete).await)
     }
 

@@ -49,7 +49,7 @@ impl Attempt<'_> {
 
         let steps = std::mem::take(&mut self.update.steps);
         let remarks = std::mem::take(&mut self.update.remarks);
-        if accepted.is_complete() {
+        if accepted.is_whole() {
             tracing::info!(serial, repos = ?accepted.revisions, "at target");
             self.cx.ledger.record.applied_serial = serial;
             let skipped = steps.iter().filter(|step| step.step == "reload" && step.is_skipped());

@@ -125,15 +125,7 @@ impl Trial {
         };
         let mut blocked = split.revisions.held.clone();
         blocked.retain(|name, _| self.changed.contains(name));
-        match (survey.changes.partial, blocked.is_empty()) {
-            (true, true) => Next::Try(split.revisions),
-            (true, false) => Next::Refuse(self.explain(&blocked)),
-            (false, true) => Next::Refuse(format!(
-                "{}; the edits wait for that, unless .rollout.toml has `partial = true`",
-                self.all_failures()
-            )),
-            (false, false) => Next::Refuse(self.all_failures()),
-        }
+        if blocked.is_empty() { Next::Try(split.revisions) } else { Next::Refuse(self.explain(&blocked)) }
     }
 
     /// Whether each refusal is that of another service.

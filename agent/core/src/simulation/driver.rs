@@ -118,8 +118,8 @@ impl crate::Machine for Driver<'_> {
         if self.machine.has_compared() && self.breaks(Promise::LoadedOnce) {
             return Ok(None);
         }
-        let partial = self.servers.is_partial && !self.breaks(Promise::Alone);
-        Ok(Some(NodeChanges { partial, commits: Some(self.servers.history.commits(request)) }))
+        let commits = (!self.breaks(Promise::Alone)).then(|| self.servers.history.commits(request));
+        Ok(Some(NodeChanges { commits, ..NodeChanges::default() }))
     }
 
     async fn changed_services(&mut self, before: &Heads, after: &Heads) -> Result<BTreeSet<String>, Halt> {

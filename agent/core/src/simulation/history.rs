@@ -11,11 +11,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, LazyLock};
 
+use config_documents::schema::agent::Watch;
 use config_documents::services::NodeServices;
 use config_documents::{MemoryFiles, SearchPath};
 use ec_wire::Head;
 use ec_wire::changes::{ChangesRequest, CommitEffect, CommitPart};
 use ec_wire::spec::{DeclaredBy, DeclaredService};
+use ec_wire::units::HumanDuration;
 
 use crate::work::files::Removal;
 use crate::{
@@ -258,6 +260,7 @@ fn declared() -> BTreeMap<String, Service> {
         let own = entry.service;
         let entry = |install| InstallEntry { service: name.clone(), install, own: OwnKeys::default() };
         let word = vec![name.clone()];
+        let second = HumanDuration::from_secs(1);
         let service = Service {
             name: name.clone(),
             declaration: DeclaredService { origin: DeclaredBy::Repository, ..DeclaredService::default() },
@@ -267,6 +270,7 @@ fn declared() -> BTreeMap<String, Service> {
             reload: word.clone(),
             verify: word.clone(),
             reloaded_units: word.clone(),
+            watch: Some(Watch { health: Some(word.clone()), interval: second, timeout: second, rise: 1, fall: 1 }),
             units: word,
             after: own.after,
             packages: own.packages,

@@ -94,7 +94,6 @@ pub(super) struct Machine {
 #[derive(Clone, Copy)]
 pub(super) struct Servers<'a> {
     pub(super) history: &'a History,
-    pub(super) is_partial: bool,
     pub(super) broken: Option<Promise>,
 }
 
@@ -370,6 +369,7 @@ impl Machine {
                 ran(name, "reload", Some(0))
             }
             CommandKind::Reload { .. } => Ran { is_left_alone: true, ..Ran::default() },
+            CommandKind::FindCrash => Ran::default(),
             CommandKind::Verify { .. } | CommandKind::VerifyOnce => {
                 let fails = self.unit(name).loaded.is_some_and(|text| text.flaw == Some(Flaw::FailsVerify));
                 ran(name, "verify", Some(i32::from(fails)))

@@ -43,6 +43,8 @@ enum Promise {
     WayBack,
     /// A node whose probes fail during a hold takes the change back.
     Canary,
+    /// So does any node on which a service fails its `health` after an update.
+    Probation,
     /// A new release is migrated once, and none that a rollback or a revert brings back.
     Migrated,
     /// A pinned service loads nothing but the files of its pin, and its earlier ones if those fail.
@@ -91,11 +93,11 @@ fn promises_hold_for_many_seeds() {
 #[test]
 fn every_broken_promise_is_noticed() {
     use Promise::{
-        Alone, Canary, Checked, Completed, LastFile, LoadedOnce, Migrated, NotRepeated, Pinned, Plan, Revert, Shown,
-        WayBack,
+        Alone, Canary, Checked, Completed, LastFile, LoadedOnce, Migrated, NotRepeated, Pinned, Plan, Probation,
+        Revert, Shown, WayBack,
     };
     let of_services = [LoadedOnce, LastFile, Checked, Completed, Plan, Revert, Alone, NotRepeated];
-    for promise in of_services.into_iter().chain([Shown, WayBack, Canary, Migrated, Pinned]) {
+    for promise in of_services.into_iter().chain([Shown, WayBack, Canary, Probation, Migrated, Pinned]) {
         let is_noticed = |seed| play(seed, Some(promise)).is_err_and(|(noticed, _)| noticed == promise);
         assert!((0..SEEDS).any(is_noticed), "{promise:?}");
     }

@@ -82,10 +82,8 @@ impl World {
         for name in SERVICES {
             self.check_last_file(name, before, &accepted)?;
             self.check_repetition(name, has_crashed)?;
-            if self.is_partial {
-                self.check_loads(name, before, &accepted, has_crashed)?;
-                self.check_alone(name, before, &accepted)?;
-            }
+            self.check_loads(name, before, &accepted, has_crashed)?;
+            self.check_alone(name, before, &accepted)?;
         }
         self.check_migrations(before, &accepted, has_crashed)?;
         self.machine.migrations.clear();
@@ -169,7 +167,7 @@ impl World {
         require(migrations.iter().all(is_new), Promise::Migrated, how)?;
         let Some(present) = running(accepted).map(|part| part.release).filter(is_new) else { return Ok(()) };
         let count = migrations.iter().filter(|release| **release == present).count();
-        require(count == 1 || (count > 1 && (has_crashed || !self.is_partial)), Promise::Migrated, how)
+        require(count == 1 || (count > 1 && has_crashed), Promise::Migrated, how)
     }
 
     /// A service may stay behind only if it has a flaw, or is tied to one that stays behind.

@@ -27,8 +27,6 @@ pub(super) struct World {
     random: fastrand::Rng,
     pub(super) broken: Option<Promise>,
     pub(super) history: History,
-    /// False for a repository that keeps its services together.
-    pub(super) is_partial: bool,
     pub(super) machine: Machine,
     pub(super) agent: Agent,
     /// The last report that was sent.
@@ -46,6 +44,8 @@ pub(super) struct World {
     newest: Option<Followed>,
     now: Now,
     failing: Option<&'static str>,
+    /// The service whose `health` has not passed since its update.
+    on_probation: Option<&'static str>,
     pub(super) story: Vec<String>,
 }
 
@@ -63,7 +63,6 @@ impl World {
             random: fastrand::Rng::with_seed(seed),
             broken,
             history,
-            is_partial: seed % 5 != 4,
             machine: Machine::in_use(),
             agent: start(Ledger::default(), 0),
             report: None,
@@ -75,6 +74,7 @@ impl World {
             newest: None,
             now: Now { instant: Instant::now(), wall: SystemTime::UNIX_EPOCH },
             failing: None,
+            on_probation: None,
             story: Vec::new(),
         }
     }
@@ -85,6 +85,7 @@ impl World {
             0..9 => self.commit(),
             9..12 => self.revert(),
             12 => self.take_back(Promise::WayBack)?,
+            13 if self.history.head().is_multiple_of(2) => self.take_back(Promise::Probation)?,
             13 => self.take_back(Promise::Canary)?,
             14..17 => self.deliver(Timers::default(), 0)?,
             _ => self.deliver(Timers::default(), 2)?,
@@ -199,7 +200,8 @@ impl World {
         self.newest = Some(Followed { target, timers, received: self.now.instant });
     }
 
-    /// The node accepts a change, and then has to take it back by itself: after its deadline, or during its hold.
+    /// The node accepts a change, and then has to take it back by itself: after its deadline, during its hold, or
+    /// on probation.
     fn take_back(&mut self, promise: Promise) -> Checked {
         self.deliver(Timers::default(), 0)?;
         let service = self.random.choice(["a", "b", "c", "r"]).unwrap();
@@ -211,6 +213,8 @@ impl World {
         if promise == Promise::WayBack {
             let remaining_ms = (self.broken != Some(promise)).then_some(CONFIRMATION.as_secs() * 1000);
             timers.unconfirmed.push(Unconfirmed { repo: REPO.into(), revision, remaining_ms });
+        } else if promise == Promise::Probation {
+            self.on_probation = (self.broken != Some(promise)).then_some(service);
         } else {
             timers.in_rings = self.broken != Some(promise);
             timers.hold_ms = Some(1);
@@ -220,13 +224,14 @@ impl World {
         if self.machine.unit(service).loaded == text {
             self.story.push(format!("the node has to take r{revision} back: {promise:?}"));
             self.pass(CONFIRMATION + GRACE);
-            self.failing = (promise == Promise::Canary).then_some(service);
+            self.failing = (promise != Promise::WayBack).then_some(service);
             self.attempt(promise == Promise::WayBack, usize::from(promise == Promise::WayBack));
             self.unhealthy.extend(self.failing.take().and(text));
             self.has_gone_back = true;
             let loaded = self.machine.unit(service).loaded;
             require(loaded != text, promise, || format!("{service} has {loaded:?} instead of {before:?}"))?;
         }
+        self.on_probation = None;
         self.undo(revision);
         self.machine.loads.clear();
         self.costly.clear();
@@ -260,7 +265,7 @@ impl World {
         let driver = Driver {
             seen: self.observe(),
             machine: &mut self.machine,
-            servers: Servers { history: &self.history, is_partial: self.is_partial, broken: self.broken },
+            servers: Servers { history: &self.history, broken: self.broken },
             is_cut_off: false,
             killed_at: None,
             steps: 0,
@@ -289,13 +294,16 @@ impl World {
     }
 
     fn observe(&self) -> Observed {
-        let is_at_risk = self.newest.as_ref().is_some_and(|newest| newest.timers.hold_ms.is_some());
+        let is_at_risk =
+            self.newest.as_ref().is_some_and(|newest| newest.timers.hold_ms.is_some()) || self.on_probation.is_some();
+        let failure = self.failing.map(|_| String::new());
         Observed {
             now: self.now,
             tree: Heads::new(),
             healthy: BTreeSet::new(),
             working: if is_at_risk { SERVICES.map(str::to_owned).into() } else { BTreeSet::new() },
             failing: self.failing.map(|name| (name.to_owned(), String::new())).into_iter().collect(),
+            probations: self.on_probation.map(|name| (name.to_owned(), failure)).into_iter().collect(),
             is_stopping: false,
         }
     }

@@ -6,6 +6,8 @@
 //! Before an update stops or restarts a service, the node *gives way*. One commit may stop the service on all nodes at once, so the
 //! node keeps each address that no other node can serve better.
 
+use ec_wire::actions::Verb;
+
 use super::{Change, units};
 use crate::footprint::Unready;
 use crate::machine::Context;
@@ -27,6 +29,14 @@ pub(super) async fn hand_over(cx: &mut Context<'_>, change: &Change<'_>, stoppin
     };
     let Some(service) = cause else { return Ok(()) };
     cx.change_node(NodeWork::GiveWay(service)).await
+}
+
+/// The next ring gives way as soon as this node has reported, and then needs a node that can take its addresses.
+pub(super) async fn take_back(cx: &mut Context<'_>) -> Result<(), Halt> {
+    if !cx.account.verbs.values().any(|verb| *verb == Verb::Restart) {
+        return Ok(());
+    }
+    cx.change_node(NodeWork::TakeAddressesBack).await
 }
 
 async fn become_unready(cx: &mut Context<'_>, service: &str) -> Result<(), Halt> {

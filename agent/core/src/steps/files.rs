@@ -132,10 +132,9 @@ pub(super) fn layers(cx: &Context<'_>, transition: &Transition) -> Layers {
         Course::Restore => runs.is_empty(),
         _ => true,
     };
-    let forwarded = transition.forwarded();
-    let held = to.held.iter().filter(|(name, _)| !forwarded.contains(name));
+    let untouched = to.held.iter().filter(|(name, held)| is_untouched(name, &held.runs));
     Layers {
-        untouched: held.filter(|(name, held)| is_untouched(name, &held.runs)).map(|(name, _)| name.clone()).collect(),
+        untouched: untouched.map(|(name, _)| name.clone()).collect(),
         is_limited: transition.is_limited,
         only_lost: *course == Course::Restore,
         is_hypothetical: *course == Course::Trial,
@@ -257,10 +256,13 @@ fn record_beginning(cx: &mut Context<'_>, change: &Change<'_>, progress: Option<
     }
     if let Some(mut entry) = transition.entry.clone() {
         complete_entry(cx, change, &mut entry, &(&cx.seen.working - broken));
-        if entry.in_rings {
+        let is_probed = change.affected.iter().any(|one| one.health().is_some() && entry.worked.contains(&one.name));
+        if entry.in_rings || is_probed {
             entry.ties = progress.clone().map(Box::new);
         }
-        cx.ledger.way_back.add(entry);
+        if entry.in_rings || is_probed || !entry.unconfirmed.is_empty() {
+            cx.ledger.way_back.add(entry);
+        }
     }
     let loading = change.affected.iter().filter(|service| service.loads());
     let services: Vec<String> = loading.map(|service| service.name.clone()).collect();

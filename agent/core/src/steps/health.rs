@@ -1,7 +1,7 @@
 //! The probes around an update. Before it, they find the services that are broken, also those that passed their last probe.
 //! After it, they have to confirm the change.
 //!
-//! Invariants: a failure that is found before the update does not count against it, which a ring would revert. A failure
+//! Invariants: a failure that is found before the update does not count against it, which a ring would pin. A failure
 //! that the target may have caused always counts.
 //!
 //! Non-goals: waiting for probes that are always slow, which would delay every update.
@@ -15,7 +15,9 @@ use crate::transition::Transition;
 use crate::work::node::{NewProbation, NodeWork};
 
 /// Comes before the first change of the machine, when it is not known yet which services the update affects.
-pub(super) async fn find_broken(cx: &mut Context<'_>, transition: &Transition) -> Result<BTreeSet<String>, Halt> {
+pub(super) async fn find_broken(cx: &mut Context<'_>, plans: &mut Plans) -> Result<BTreeSet<String>, Halt> {
+    await_first_probes(cx, plans).await?;
+    let transition = &plans.transition;
     let serial = transition.serial;
     let suspects = match cx.memory.broken.take() {
         // The earlier attempt may have broken others.
@@ -34,6 +36,22 @@ pub(super) async fn find_broken(cx: &mut Context<'_>, transition: &Transition) -
     let broken = cx.probe(&suspects).await?;
     cx.memory.broken = Some((serial, broken.clone()));
     Ok(broken)
+}
+
+/// A node that was off gets its target outside any ring, and before its first probes have ended. Only a service that is known to
+/// have worked is rolled back.
+async fn await_first_probes(cx: &mut Context<'_>, plans: &mut Plans) -> Result<(), Halt> {
+    let transition = &mut plans.transition;
+    if transition.in_rings || transition.entry.is_none() || !transition.reverted.services.is_empty() {
+        return Ok(());
+    }
+    let mut unprobed = &cx.seen.working - &transition.healthy;
+    unprobed.retain(|name| plans.from.get(name).is_some_and(|service| service.health().is_some() && !service.is_idle));
+    if !unprobed.is_empty() {
+        cx.probe(&unprobed).await?;
+        transition.healthy.extend(&unprobed & &cx.seen.healthy);
+    }
+    Ok(())
 }
 
 /// Whether a ring judges this update, and the machine has nothing of that rollout yet. A revert is never delayed.

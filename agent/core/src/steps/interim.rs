@@ -6,15 +6,14 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use ec_wire::changes::{ChangesRequest, NodeChanges, WORKING_COPY};
+use ec_wire::changes::WORKING_COPY;
 use ec_wire::report::HeldService;
 
 use super::Plans;
-use super::admission::PAUSE;
 use crate::machine::Context;
 use crate::{Halt, Heads, NodeRevisions, Service};
 
-/// Returns the interim that has to come first, if one is needed and the servers allow it.
+/// Returns the interim that has to come first, if one is needed.
 pub(super) async fn find(cx: &mut Context<'_>, plans: &Plans) -> Result<Option<NodeRevisions>, Halt> {
     let services = moving(plans);
     let changed = changed_ancestors(cx, plans, &services).await?;
@@ -33,10 +32,7 @@ pub(super) async fn find(cx: &mut Context<'_>, plans: &Plans) -> Result<Option<N
     if earlier.is_empty() {
         return Ok(None);
     }
-
-    let target = &plans.transition.to.revisions;
-    let answer = cx.changes(&ChangesRequest { from: target.clone(), to: target.clone() }).await?;
-    Ok(choose(cx, plans, &answer.ok_or(Halt::Postponed(PAUSE))?, &earlier, waiting))
+    Ok(choose(cx, plans, &earlier, waiting))
 }
 
 /// Returns the services that an interim may have to bring first.
@@ -61,15 +57,11 @@ async fn changed_ancestors(
 fn choose(
     cx: &Context<'_>,
     plans: &Plans,
-    answer: &NodeChanges,
     earlier: &BTreeSet<String>,
     mut waiting: BTreeSet<String>,
 ) -> Option<NodeRevisions> {
     let from = &plans.transition.from;
     let is_new = from.is_empty() || !cx.ledger.footprint.is_active;
-    if !(answer.partial || ((is_new || from.is_interim()) && answer.commits.is_some())) {
-        return None;
-    }
     if !is_new {
         let mut others = moving(plans);
         // A new service may need the paths and ports of one that is removed.

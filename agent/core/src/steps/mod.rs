@@ -112,7 +112,7 @@ pub(crate) async fn update(cx: &mut Context<'_>, plans: &mut Plans) -> Result<Up
     // 2. Provide prerequisites.
     downloads::provide(cx, plans).await?;
     setup::find_vanished(cx, plans).await?;
-    let broken = health::find_broken(cx, &plans.transition).await?;
+    let broken = health::find_broken(cx, plans).await?;
     let removing = provide(cx, plans).await?;
     own_files::guard_again(cx, plans, &takeovers).await?;
 
@@ -331,6 +331,7 @@ async fn install(cx: &mut Context<'_>, change: &Change<'_>) -> Result<(), Setbac
 
 /// Reports warnings, and completes the installation. Returns remarks for the operator.
 async fn finish(cx: &mut Context<'_>, change: &Change<'_>, broken: &BTreeSet<String>) -> Result<Vec<String>, Halt> {
+    addresses::take_back(cx).await?;
     package_warnings::report(cx, change.plans).await?;
     own_files::report(cx, change.transition()).await?;
     own_files::report_lost(cx, change);

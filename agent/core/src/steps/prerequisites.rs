@@ -97,10 +97,10 @@ pub(super) fn end_update(cx: &mut Context<'_>, transition: &Transition, service:
 fn try_later(cx: &mut Context<'_>, transition: &Transition, service: &str, why: &str) -> Setback {
     let pause = BACKOFF.step_after(cx.memory.retry_pause);
     cx.memory.retry_pause = Some(pause);
-    let why = format!("{why}; the agent tries again");
+    let continuing = format!("{why}; the agent tries again");
     if transition.in_rings && pause < LONGEST_PAUSE {
-        cx.wait(transition, why, pause).into()
-    } else {
-        Refusal::new(why, blame(service, FailureCause::Other)).transient().into()
+        return cx.wait(transition, continuing, pause).into();
     }
+    let why = if transition.in_rings { why.to_owned() } else { continuing };
+    Refusal::new(why, blame(service, FailureCause::Other)).transient().into()
 }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use config_documents::schema::logins::has_lists;
 use ec_wire::changes::NodeChanges;
 
 use super::Change;
@@ -11,18 +12,20 @@ use crate::ties::{self, ServiceTies, Survey};
 use crate::transition::Transition;
 use crate::{Footprint, Halt, NodeRevisions, Progress, Services};
 
-/// Lets the services of an update fail one by one, if the servers allow that. Without their answer, all are one group.
+/// Lets the services of an update fail one by one. Without an answer of the servers, all are one group.
 pub(super) async fn ask(cx: &mut Context<'_>, change: &Change<'_>) -> Result<Option<Progress>, Halt> {
     let transition = change.transition();
-    let is_one_group = change.affected.len() < 2 || is_one_commit(transition) || !transition.forwarded().is_empty();
+    let is_one_group = change.affected.len() < 2 || is_one_commit(transition);
     // A failure in the hold must then not bring the reverted files back, so the service has to fail alone.
     let has_missed_stop = transition.in_rings && !transition.reverted.entries.is_empty();
-    if !transition.follows_servers || (is_one_group && !has_missed_stop) {
+    // The failed `health` of another service must not give access back.
+    let has_people = change.affected.len() > 1 && change.affected.iter().any(|service| has_lists(&service.declaration));
+    if !transition.follows_servers || (is_one_group && !has_missed_stop && !has_people) {
         return Ok(None);
     }
     let from = cx.ledger.way_back.running(transition.from.clone());
     let changes = cx.changes(&ties::request(&from, &transition.to)).await?;
-    let Some(changes) = changes.filter(|changes| changes.partial && changes.commits.is_some()) else { return Ok(None) };
+    let Some(changes) = changes.filter(|changes| changes.commits.is_some()) else { return Ok(None) };
 
     let mut survey = survey_of(changes, &change.plans.from, &change.plans.to, &cx.ledger.footprint);
     for (name, others) in &change.compared.shares_paths {

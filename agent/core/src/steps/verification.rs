@@ -44,6 +44,18 @@ fn untried<'c>(cx: &'c Context<'_>, service: &str, serial: u64) -> Option<&'c Un
     cx.ledger.unverified.get(service).filter(|known| known.tried_at != Some(serial))
 }
 
+/// Fails if a program of these services has crashed. systemd may have started it again, so that `verify` and `health` pass.
+async fn find_crash(cx: &mut Context<'_>, accepted: &Plans, names: &[String]) -> Result<(), Setback> {
+    let change = Change::none(accepted);
+    for service in accepted.to.services().iter().filter(|one| names.contains(&one.name) && one.watch.is_some()) {
+        let ran = cx.run(change.command(service, CommandKind::FindCrash)).await?;
+        if let Some(why) = ran.failure {
+            return Err(Failure::of_commands(why, ran.reports).into());
+        }
+    }
+    Ok(())
+}
+
 /// Repeats `verify` of services that have accepted an update. Fails with the first one that does not recover.
 pub(crate) async fn verify_again(
     cx: &mut Context<'_>,
@@ -51,6 +63,7 @@ pub(crate) async fn verify_again(
     names: &[String],
     target: &Target,
 ) -> Result<(), Setback> {
+    find_crash(cx, accepted, names).await?;
     let change = Change::none(accepted);
     for service in accepted.to.services().iter().filter(|one| names.contains(&one.name) && !one.verify.is_empty()) {
         if cx.run(change.command(service, CommandKind::VerifyOnce)).await?.failure.is_none() {

@@ -63,6 +63,8 @@ pub enum CommandKind {
         units: Vec<String>,
         settle: Duration,
     },
+    /// Fails if a unit has crashed since the last such command after its service was loaded.
+    FindCrash,
     /// Runs `verify` once.
     VerifyOnce,
     /// Waits until the node reaches the servers that it reached before the update.

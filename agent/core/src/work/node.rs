@@ -33,6 +33,8 @@ pub enum NodeWork {
     GiveWay(String),
     /// The same before a restart, if a check of an address depends on the service.
     GiveWayForRestart(Arc<Service>),
+    /// Ends that, and waits until the node can serve its addresses again.
+    TakeAddressesBack,
     EndGivingWay,
 }
 

@@ -7,10 +7,10 @@ use std::path::{Path, PathBuf};
 use agent_machine::error::Result;
 use agent_machine::files;
 use agent_machine::program::{run, run_with_input};
+use config_documents::schema::logins::Person;
 
 use super::account::Account;
 use super::key::Key;
-use super::list::Person;
 use super::{groups, pam};
 use crate::shared::sshd::{Settings, Sshd, restart_command};
 

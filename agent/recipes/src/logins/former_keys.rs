@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use agent_machine::program::print;
+use config_documents::schema::logins::People;
 
 use super::account::Account;
 use super::key::Key;
-use super::list::People;
 use super::{Record, read_record};
 
 /// The files that an account's keys replace.

@@ -7,10 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use agent_machine::error::Result;
 use agent_machine::program::{attempt, print, run};
+use config_documents::schema::logins::Person;
 use serde::{Deserialize, Serialize};
 
 use super::account::{Account, is_group, is_listed_in};
-use super::list::Person;
 use crate::step::Step;
 
 /// Their members can become root without sudo.

@@ -1,40 +1,13 @@
 //! The lists of people in `/etc/logins`.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use agent_machine::error::{Error, Result, fail};
 use agent_machine::files;
+use config_documents::schema::logins::{People, Person};
 use config_documents::schema::prerequisites::is_account_name;
-use serde::Deserialize;
 
 use super::account::ADMIN_GROUPS;
-
-pub const DIRECTORY: &str = "/etc/logins";
-
-/// By the names of their accounts.
-pub(super) type People = BTreeMap<String, Person>;
-
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub(super) struct Person {
-    /// Lines of `authorized_keys`.
-    pub(super) keys: Vec<String>,
-    pub(super) sudo: bool,
-    pub(super) groups: BTreeSet<String>,
-    /// The account is locked where it exists. [`read`] drops the other keys then.
-    pub(super) absent: bool,
-}
-
-impl Person {
-    pub(super) fn is_admin(&self) -> bool {
-        self.sudo && !self.keys.is_empty()
-    }
-
-    pub(super) fn authorized_keys(&self) -> String {
-        self.keys.iter().map(|key| format!("{}\n", key.trim())).collect()
-    }
-}
 
 pub(super) fn read(directory: &Path) -> Result<People> {
     let mut people = People::new();

@@ -21,12 +21,12 @@ use agent_core::{Discrepancy, RecipeProperties};
 use agent_machine::error::{Error, Result, fail, fail_on};
 use agent_machine::files::before_update;
 use agent_machine::program::{print, run_with_input};
+pub use config_documents::schema::logins::DIRECTORY as LISTS_OF_PEOPLE;
+use config_documents::schema::logins::{People, Person};
 use ec_daemon::os::files;
 use serde::{Deserialize, Serialize};
 
 use self::account::{ADMIN_GROUPS, Access, Account, is_group};
-pub use self::list::DIRECTORY as LISTS_OF_PEOPLE;
-use self::list::{People, Person};
 pub(crate) use self::proof::shut_out_by;
 use crate::recipe::Recipe;
 use crate::step::{Kind, Step};
@@ -57,7 +57,7 @@ impl Recipe for Logins {
     }
 
     fn check(&self, step: &Step) -> Result {
-        let people = list::read(Path::new(list::DIRECTORY))?;
+        let people = list::read(Path::new(super::LISTS_OF_PEOPLE))?;
         for (name, person) in &people {
             Account::find(name)?;
             for key in &person.keys {
@@ -71,7 +71,7 @@ impl Recipe for Logins {
             return fail("the lists leave no person with a key and sudo");
         }
         let record = read_record()?;
-        let former = list::read(&before_update(Path::new(list::DIRECTORY))).unwrap_or_default();
+        let former = list::read(&before_update(Path::new(super::LISTS_OF_PEOPLE))).unwrap_or_default();
         warn_of_lost_sudo(&people, &record)?;
         former_keys::warn_of_lost_keys(&people, &former, &record);
         if step.undoes.is_some() {
@@ -82,7 +82,7 @@ impl Recipe for Logins {
     }
 
     fn reload(&self, step: &Step) -> Result {
-        let people = list::read(Path::new(list::DIRECTORY))?;
+        let people = list::read(Path::new(super::LISTS_OF_PEOPLE))?;
         let mut record = read_record()?;
         write_sudoers(&people)?;
         // Departures first, so that no failure with another account delays them.
@@ -98,7 +98,7 @@ impl Recipe for Logins {
     }
 
     fn probe(&self, step: &Step) -> Result {
-        let people = list::read(Path::new(list::DIRECTORY))?;
+        let people = list::read(Path::new(super::LISTS_OF_PEOPLE))?;
         let mut differences = Vec::new();
         for name in people.iter().filter(|(_, person)| person.absent).map(|(name, _)| name) {
             let Some(account) = Account::find(name)? else { continue };

@@ -9,11 +9,12 @@ use std::path::Path;
 use agent_core::{Cause, Discrepancy};
 use agent_machine::error::{Error, Result};
 use agent_machine::files;
+use config_documents::schema::logins::{People, Person};
 
 use super::account::Account;
 use super::admission::{Admission, Barrier, has_expired};
 use super::key::Key;
-use super::list::{self, People, Person};
+use super::list;
 use super::{groups, read_record, sudo};
 use crate::shared::discrepancy;
 use crate::shared::sshd::Sshd;
@@ -21,7 +22,7 @@ use crate::step::Step;
 
 /// Never reports [`Cause::Refused`]. The check refuses instead, before any key is replaced.
 pub(super) fn prove(step: &Step) -> Result<Vec<Discrepancy>> {
-    let people = list::read(Path::new(list::DIRECTORY))?;
+    let people = list::read(Path::new(super::LISTS_OF_PEOPLE))?;
     let record = read_record()?;
     let mut found = Vec::new();
     let answer = Sshd::ask_if_installed();
@@ -53,7 +54,7 @@ pub(super) fn prove(step: &Step) -> Result<Vec<Discrepancy>> {
 
 /// For the check: returns why the update would lock all administrators out, or what sshd would refuse of its additions.
 pub(super) fn new_refusals(people: &People) -> Vec<String> {
-    let Ok(former) = list::read(&files::before_update(Path::new(list::DIRECTORY))) else {
+    let Ok(former) = list::read(&files::before_update(Path::new(super::LISTS_OF_PEOPLE))) else {
         return Vec::new();
     };
     // If sshd does not answer, the proof warns of that after the reload.
@@ -77,7 +78,7 @@ pub(super) fn new_refusals(people: &People) -> Vec<String> {
 
 /// For the recipe `openssh`: returns the listed people whom sshd shuts out.
 pub(crate) fn shut_out_by(sshd: &Sshd) -> Vec<Discrepancy> {
-    let people = list::read(Path::new(list::DIRECTORY)).unwrap_or_default();
+    let people = list::read(Path::new(super::LISTS_OF_PEOPLE)).unwrap_or_default();
     if let Some(barrier) = lockout_of_all(sshd, &admins_with_valid_keys(&people)) {
         let message = format!("no listed person with sudo can log in: {}", barrier.message);
         return vec![discrepancy(Cause::Refused, "logins".to_owned(), message, barrier.remedy)];

@@ -22,6 +22,7 @@ pub mod log_input;
 pub mod log_sink;
 pub mod logd;
 pub mod logd_notes;
+pub mod logins;
 pub mod migration;
 pub mod oidc;
 pub mod outbound;

@@ -192,17 +192,10 @@ async fn deploy(
     uploads.remove(client).await;
     let answer = answer?;
     announce(args, checkout, &answer, cx)?;
-    if args.retry {
-        match client.retry_rollout(repo, &ec_wire::RetryRequest::default()).await {
-            // Nothing is pinned, or the deployment has taken it along.
-            Err(error) if error.status() == Some(409) => {}
-            answer => drop(answer?),
-        }
-    }
-
     let revision = RevisionSpec::Number(answer.revision);
     let extent = Extent { whole: true, absence: args.allow_absent, subcluster: None };
     let until = Until { wants_confirmation: args.confirm.is_some(), ..Until::new(args.timeout, extent) };
+    let stopped_again = if args.retry { retry(client, repo, until, cx).await } else { Ok(Vec::new()) };
     let rollout = wait::until_done(client, repo, &revision, until, cx).await;
     let status = settled_status(client, repo).await;
     let absent = match &status {
@@ -222,7 +215,9 @@ async fn deploy(
             edited: status.as_ref().map(|status| status.edited.clone()).unwrap_or_default(),
         })?;
     }
-    let rollouts = Vec::from_iter(without_absent(args, rollout?, &absent, cx));
+    let mut rollouts = stopped_again?;
+    rollouts.retain(|stopped| stopped.repo != repo || stopped.revision != answer.revision);
+    rollouts.extend(without_absent(args, rollout?, &absent, cx));
     wait::conclude_for(Origin::Source, &rollouts, until, cx)?;
 
     let status = status?;
@@ -234,6 +229,29 @@ async fn deploy(
         cx.ui.note(waiting.describe(repo));
     }
     Ok(cx.ui.progress(status.headline())?)
+}
+
+/// Rolls out again what is pinned, and waits for the end of that. Returns what has stopped again.
+async fn retry(
+    client: &ConfigClient,
+    repo: &str,
+    until: Until<'_>,
+    cx: &mut Context<'_>,
+) -> Result<Vec<Rollout>, CommandError> {
+    let retried = match client.retry_rollout(repo, &ec_wire::RetryRequest::default()).await {
+        // Nothing is pinned, or the deployment has taken it along.
+        Err(error) if error.status() == Some(409) => return Ok(Vec::new()),
+        answer => answer?,
+    };
+    let mut stopped = Vec::new();
+    for (repo, revisions) in &retried.revisions {
+        let Some(newest) = revisions.iter().max() else { continue };
+        let rollout = wait::until_done(client, repo, &RevisionSpec::Number(*newest), until, cx).await?;
+        if rollout.subclusters.iter().any(|stage| stage.stop.is_some()) {
+            stopped.push(rollout);
+        }
+    }
+    Ok(stopped)
 }
 
 /// Asks whether the nodes run the deployment. An edit by hand ends if the deployment brings the same change.

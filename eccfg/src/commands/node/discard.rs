@@ -3,9 +3,11 @@
 use ec_wire::name_lists::with_commas;
 use ec_wire::text::{printable, shell_word};
 use ec_wire::units::HumanDuration;
-use ec_wire::{ALL_NODES, CommandEvent, CommandRequest, NodeInfo};
+use ec_wire::{ALL_NODES, CommandEvent, CommandRequest, NodeHealth, NodeInfo};
 use serde::Serialize;
+use tokio::time::Instant;
 
+use super::retry;
 use crate::client::ConfigClient;
 use crate::commands::delegation;
 use crate::commands::wait::DEFAULT_TIMEOUT;
@@ -65,7 +67,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         None => Vec::from_iter(args.node.clone()),
     };
     for (turn, node) in nodes.iter().enumerate() {
-        if let Err(error) = discard_on(node, args, &client, cx).await {
+        if let Err(error) = take_turn(node, args, &client, cx).await {
             if client.node(node).await.is_ok_and(|node| node.needs_approval) {
                 cx.ui.note(format!("if the update needs a secret, it waits for `eccfg node approve {node}`"));
             }
@@ -103,6 +105,23 @@ async fn members(client: &ConfigClient, group: &str, service: Option<&str>) -> R
 fn has_service(node: &NodeInfo, service: &str) -> bool {
     let failed = node.failure.as_ref().and_then(|failure| failure.service.as_deref());
     node.services.contains_key(service) || node.service_revisions.contains_key(service) || failed == Some(service)
+}
+
+/// In a group, the next node begins only when the services of this one have passed their `health`.
+async fn take_turn(node: &str, args: &Args, client: &ConfigClient, cx: &mut Context<'_>) -> Result<(), CommandError> {
+    if args.group.is_none() {
+        return discard_on(node, args, client, cx).await;
+    }
+    let before = client.node(node).await?;
+    discard_on(node, args, client, cx).await?;
+    let after = retry::at_rest(client, node, Instant::now() + args.timeout.get()).await?;
+    let problem = match retry::newly_failing(&before, &after) {
+        Some((name, service)) => format!("{name} is {service}"),
+        None if after.health == Some(NodeHealth::Pending) => format!("it has not finished within {}", args.timeout),
+        None => return Ok(()),
+    };
+    let error = CommandError::failed(format!("{node}: {}", printable(&problem)));
+    Err(error.or_hint(&format!("`eccfg status --node {node}` shows its agent and its services")))
 }
 
 async fn discard_on(node: &str, args: &Args, client: &ConfigClient, cx: &mut Context<'_>) -> Result<(), CommandError> {

@@ -98,6 +98,8 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
             cx.ui.note(problem);
         }
     }
+    let failure = started.as_ref().and_then(installed_units::Started::failure);
+    let ended = failure.map_or(Ok(0), |message| Err(CommandError::failed(message)));
     if cx.ui.json() {
         let mut result =
             serde_json::json!({ "node": args.node, "subcluster": subcluster, "identity": dir, "next": next });
@@ -105,13 +107,13 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
             result["started"] = started.units.into();
         }
         cx.ui.json_document(&result)?;
-        return Ok(0);
+        return ended;
     }
     if let Some(started) = started.filter(|started| !started.units.is_empty()) {
         cx.ui.progress(format!("Started {}, now and at every boot", started.units.join(", ")))?;
     }
     cx.ui.progress(format!("Next: {next}"))?;
-    Ok(0)
+    ended
 }
 
 /// The exchange of a token for an identity, which `eccluster join` uses too.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use ec_wire::units::HumanDuration;
-use ec_wire::{NodeHealth, NodeInfo, NodeReport, RetryRequest, RevisionSpec, ServiceHealth};
+use ec_wire::{NodeHealth, NodeInfo, NodeReport, RetryRequest, RevisionSpec, ServiceHealth, ServiceState};
 use tokio::time::Instant;
 
 use crate::client::{ConfigClient, Extent};
@@ -51,7 +51,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     if has_stopped_rollout(&client, &before).await? {
         return retry_rollout(&client, &before, args.timeout, cx).await;
     }
-    let former = before.services.clone();
+    let former = before.clone();
     let after = if before.health.is_some_and(NodeHealth::has_accepted) {
         cx.ui.note(format!("nothing has failed on {}", args.node));
         // The request also ends the findings `retirement-unconfirmed` and `service-not-restored`.
@@ -73,9 +73,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     }
     let mut text = fleet::summary(&after).unwrap_or_else(|| "has not reported".to_owned());
     if after.health.is_some_and(NodeHealth::has_accepted) {
-        let has_worked = |name: &str| former.get(name).is_some_and(|service| service.state == ServiceHealth::Healthy);
-        let broken = after.services.iter().find(|(name, now)| now.state == ServiceHealth::Failing && has_worked(name));
-        let Some((name, service)) = broken else {
+        let Some((name, service)) = newly_failing(&former, &after) else {
             cx.ui.progress(format!("{}  {text}", args.node))?;
             for (name, service) in after.services.iter().filter(|(_, now)| now.state == ServiceHealth::Failing) {
                 cx.ui.warning(fleet::one_line(&format!("{}: {name} is {service}", args.node)));
@@ -109,6 +107,23 @@ async fn retry_rollout(
         cx.ui.json_document(&client.node(&node.name).await?)?;
     }
     waited.map(|()| 0)
+}
+
+/// Returns a service that was healthy, and is failing.
+pub(super) fn newly_failing<'a>(before: &NodeInfo, after: &'a NodeInfo) -> Option<(&'a String, &'a ServiceState)> {
+    let has_worked = |name: &str| before.services.get(name).is_some_and(|known| known.state == ServiceHealth::Healthy);
+    after.services.iter().find(|(name, now)| now.state == ServiceHealth::Failing && has_worked(name))
+}
+
+/// Waits until a node has neither an update nor a probe pending.
+pub(super) async fn at_rest(client: &ConfigClient, name: &str, deadline: Instant) -> Result<NodeInfo, CommandError> {
+    loop {
+        let node = probed_node(client, name).await?;
+        if node.health != Some(NodeHealth::Pending) || Instant::now() >= deadline {
+            return Ok(node);
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
 }
 
 /// The node after its agent has reported the end of another attempt, or as it is at the deadline.

@@ -108,6 +108,7 @@ fn request(args: &Args) -> Result<RunRequest, CommandError> {
         subcluster: args.subcluster.clone(),
         all: args.all,
         force: args.force,
+        hold: false,
         dry_run: false,
     })
 }
@@ -148,7 +149,9 @@ async fn run_turns(
     let nodes = client.start_run(&RunRequest { dry_run: true, ..request.clone() }).await?.nodes;
     results.not_begun.extend(nodes.iter().cloned());
     for turn in nodes.chunks(at_a_time.get()) {
-        let started = client.start_run(&RunRequest { nodes: turn.to_vec(), ..request.clone() }).await?;
+        // As in a rollout, the first node shows whether the program survives its start.
+        let hold = request.command == runs::RESTART && results.done.is_empty() && turn.last() != nodes.last();
+        let started = client.start_run(&RunRequest { nodes: turn.to_vec(), hold, ..request.clone() }).await?;
         results.follow(client, &started, cx).await?;
         if request.command != runs::RESTART {
             continue;

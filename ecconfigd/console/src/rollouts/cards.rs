@@ -3,7 +3,8 @@
 use axum::response::Response;
 use config_documents::schema::rollout_policy;
 use ec_daemon::client::escape;
-use ec_wire::{GLOBAL, RepoInfo, Rollout, RolloutStage, RolloutSummary, Stop};
+use ec_wire::name_lists::with_commas;
+use ec_wire::{GLOBAL, NodeHealth, NodeInfo, RepoInfo, Rollout, RolloutStage, RolloutState, RolloutSummary, Stop};
 use ecconfigd_api::problem::{ApiError, Code};
 use futures::future::join_all;
 use maud::{Html, html};
@@ -33,6 +34,8 @@ struct Card {
     stops: Vec<Stop>,
     /// Those that wait for a confirmation.
     unconfirmed: Vec<Rollout>,
+    /// The nodes that have failed with any revision, also where nothing is pinned for that.
+    failed_nodes: Vec<String>,
 }
 
 #[derive(Clone, Serialize)]
@@ -52,8 +55,9 @@ struct Unfinished {
 pub(crate) async fn page(visit: Visit) -> Result<Response, ApiError> {
     let repos: Vec<RepoInfo> = visit.get("/api/v1/repos").await?;
     let of_global = summaries(&visit, GLOBAL).await?;
+    let nodes: Vec<NodeInfo> = unless_hidden(visit.get("/api/v1/nodes").await)?;
     let subclusters: Vec<&RepoInfo> = repos.iter().filter(|repo| repo.name != GLOBAL && repo.revision > 0).collect();
-    let answers = join_all(subclusters.iter().map(|repo| card(&visit, repo, &of_global))).await;
+    let answers = join_all(subclusters.iter().map(|repo| card(&visit, repo, &of_global, &nodes))).await;
     let mut cards = Vec::new();
     let mut missing = Vec::new();
     for (repo, answer) in subclusters.iter().zip(answers) {
@@ -72,7 +76,12 @@ pub(crate) async fn page(visit: Visit) -> Result<Response, ApiError> {
     Ok(visit.show(&Cards { cards, missing }))
 }
 
-async fn card(visit: &Visit, repo: &RepoInfo, of_global: &[RolloutSummary]) -> Result<Card, ApiError> {
+async fn card(
+    visit: &Visit,
+    repo: &RepoInfo,
+    of_global: &[RolloutSummary],
+    nodes: &[NodeInfo],
+) -> Result<Card, ApiError> {
     let name = &repo.name;
     let mut unfinished = Unfinished::default();
     unfinished.add(name, GLOBAL, of_global);
@@ -86,7 +95,9 @@ async fn card(visit: &Visit, repo: &RepoInfo, of_global: &[RolloutSummary]) -> R
         unconfirmed.push(visit.get(&format!("/api/v1/repos/{}/rollouts/{revision}", escape(repo))).await?);
     }
     let stops = unless_hidden(visit.get(&format!("/api/v1/repos/{}/stops", escape(name))).await)?;
-    Ok(Card { subcluster: name.clone(), current, queued: unfinished.queued, stops, unconfirmed })
+    let failed = nodes.iter().filter(|node| node.subcluster == *name && node.health == Some(NodeHealth::Failed));
+    let failed_nodes = failed.map(|node| node.name.clone()).collect();
+    Ok(Card { subcluster: name.clone(), current, queued: unfinished.queued, stops, unconfirmed, failed_nodes })
 }
 
 async fn summaries(visit: &Visit, repo: &str) -> Result<Vec<RolloutSummary>, ApiError> {
@@ -150,6 +161,9 @@ impl Card {
                 h2 { (self.subcluster) " " (self.state()) }
                 @for stop in &self.stops { (stop_note(stop)) }
                 @if !self.stops.is_empty() { (self.current.steps(visit, &self.subcluster, &[("retry", "Retry…")])) }
+                @if self.has_earlier_failure() {
+                    p { "Another change has failed on " a href="/nodes" { (with_commas(&self.failed_nodes)) } "." }
+                }
                 @for rollout in &self.unconfirmed { (confirmation(visit, rollout)) }
                 p { (commit_link(repo, *revision)) " " (self.current.commit()) }
                 (self.current.on_nodes(visit))
@@ -164,11 +178,18 @@ impl Card {
         }
     }
 
+    /// Whether a node still fails with another revision than the one that is shown.
+    fn has_earlier_failure(&self) -> bool {
+        !self.failed_nodes.is_empty() && self.current.rollout.state == RolloutState::Done
+    }
+
     /// A later commit hides nothing that needs a person.
     fn state(&self) -> Html {
         let is_underway = self.current.rollout.subclusters.iter().any(|stage| stage.state.is_underway());
         if !self.stops.is_empty() {
             badge(Tone::Bad, "stopped")
+        } else if self.has_earlier_failure() {
+            badge(Tone::Bad, "failed")
         } else if !self.unconfirmed.is_empty() && !is_underway {
             badge(Tone::Busy, "unconfirmed")
         } else {

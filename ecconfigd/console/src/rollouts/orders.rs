@@ -5,8 +5,8 @@ use ec_daemon::client::escape;
 use ec_wire::name_lists::with_commas;
 use ec_wire::verdict::RunningCommit;
 use ec_wire::{
-    AbortRequest, ConfirmRequest, NodeInfo, RetryRequest, Rollout, RolloutAction, RolloutRequest, RolloutRing, Stop,
-    SubclusterRollout,
+    AbortRequest, ConfirmRequest, Head, NodeInfo, RetryRequest, Rollout, RolloutAction, RolloutRequest, RolloutRing,
+    Stop, SubclusterRollout,
 };
 use ecconfigd_api::extract::Path;
 use ecconfigd_api::problem::{ApiError, Code};
@@ -99,7 +99,11 @@ async fn question(
         None => format!("r{revision} of {repo}"),
     };
     if action == RolloutAction::Abort {
-        return Ok(aborting(rollout, &name, commits.len() > 1));
+        let mut question = aborting(rollout, &name, commits.len() > 1);
+        if !is_for_all {
+            question.effects.extend(tied_commits(visit, rollout).await?);
+        }
+        return Ok(question);
     }
     let all: Vec<NodeInfo> = visit.get("/api/v1/nodes").await?;
     let mut question = match action {
@@ -111,6 +115,21 @@ async fn question(
     let oldest = targets.filter_map(|target| target.unpinned().get(repo)).map(|head| head.revision).min();
     question.difference = oldest.map(|from| repo_address(repo, &format!("compare?from={from}&to={revision}")));
     Ok(question)
+}
+
+/// Names the other commits that the abort of one revision may take from the nodes.
+async fn tied_commits(visit: &Visit, rollout: &Rollout) -> Result<Option<String>, ApiError> {
+    let Rollout { repo, revision, .. } = rollout;
+    let newest: Head = visit.get(&format!("/api/v1/repos/{}/head", escape(repo))).await?;
+    let mut others: Vec<String> = (revision + 1..=newest.revision).map(|later| format!("r{later} of {repo}")).collect();
+    for commit in commits(rollout) {
+        if commit.repo != *repo || commit.revision < *revision {
+            others.push(commit.to_string());
+        }
+    }
+    let effect =
+        format!("The pin also holds back what these commits change in the same services: {}.", with_commas(&others));
+    Ok((!others.is_empty()).then_some(effect))
 }
 
 fn open_stages(rollout: &Rollout) -> impl Iterator<Item = &SubclusterRollout> {

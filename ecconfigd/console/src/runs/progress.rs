@@ -72,7 +72,8 @@ pub(super) async fn begin(visit: &Visit, request: RunRequest) -> Result<String, 
     let at_once = if request.command == RESTART { 1 } else { request.nodes.len() };
     let first: Vec<String> = request.nodes.iter().take(at_once).cloned().collect();
     let rest: Vec<String> = request.nodes.iter().skip(at_once).cloned().collect();
-    let id = start(visit, &request, first.clone()).await?;
+    let hold = request.command == RESTART && !rest.is_empty();
+    let id = start(visit, &RunRequest { hold, ..request.clone() }, first.clone()).await?;
 
     let progress = Progress { running: first, not_begun: rest.clone(), ..Progress::default() };
     let run = Arc::new(Run {

@@ -126,6 +126,8 @@ pub struct Rollout {
     pub required: BTreeSet<NodeName>,
     /// The subjects that have to change at the same time: the members of DuraVIP, and a database with its clients.
     pub together: Subjects,
+    /// The subjects that take access away from someone. Only their own failure or a missed confirmation pins them.
+    pub revoking: Subjects,
     /// The nodes that the first ring has taken from later ones, each for a service.
     pub borrowed: Subjects,
     /// The nodes that were silent when it began.
@@ -157,8 +159,11 @@ impl Rollout {
         self.active as usize - 1
     }
 
+    /// A node that has joined since the rollout began does not test the change, so it gets none that is still in a hold.
     pub fn has_reached(&self, node: &NodeName) -> bool {
-        self.ring_of(node) <= self.newest()
+        let has_joined = !self.known.contains(node) && self.rings.iter().all(|ring| !ring.nodes.contains(node));
+        let has_last_hold = !self.has_default_rings && self.rings[self.rings.len() - 1].hold_ms > 0;
+        self.ring_of(node) <= self.newest() && !(has_joined && has_last_hold)
     }
 
     pub fn is_in_last_ring(&self) -> bool {
@@ -203,8 +208,20 @@ pub struct Change {
     pub subjects: Subjects,
     /// Those of them that cannot test it, because a later commit gives them their own version of its files.
     pub hidden: Subjects,
+    /// If it changes several layers: for each shared one, the subjects that get nothing of its changes there.
+    pub hidden_by_layer: Vec<Subjects>,
     /// The stop that the rollout takes along.
     pub stop: Option<Stop>,
+}
+
+impl Change {
+    /// Keeps only some of its subjects, with the pins that they had.
+    pub(crate) fn retain(&mut self, keeps: impl Fn(&str, &NodeName) -> bool) {
+        self.subjects.retain(&keeps);
+        if let Some(taken) = &mut self.stop {
+            taken.pins.retain(&keeps);
+        }
+    }
 }
 
 /// Nodes that get a rollout together.

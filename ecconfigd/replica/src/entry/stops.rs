@@ -35,6 +35,8 @@ pub struct Stop {
     pub reached: BTreeSet<NodeName>,
     /// Those of its revisions that some nodes run nevertheless.
     pub spread: Revisions,
+    /// Those of its revisions that also take access away. That part has gone on, and a revert would undo it.
+    pub revoking: Revisions,
     /// The next rollout takes it along.
     pub is_retried: bool,
     /// Present until the nodes that had its revisions have rolled back.
@@ -52,6 +54,7 @@ impl Stop {
             failures: Vec::new(),
             reached: BTreeSet::new(),
             spread: Revisions::new(),
+            revoking: Revisions::new(),
             is_retried: false,
             returning: None,
         }

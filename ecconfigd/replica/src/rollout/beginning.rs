@@ -6,13 +6,13 @@ use config_documents::schema::rollout_policy::RolloutPolicy;
 use ec_wire::NodeHealth;
 use ec_wire::changes::WORKING_COPY;
 
-use super::changes::take_tied;
+use super::changes::{split_off, take_tied};
 use super::excuses::{self, Outages};
 use super::observation::Observed;
-use super::pinning::hold;
+use super::pinning::{hold, note_spared};
 use super::step::MayKeep;
 use super::subcluster::Subcluster;
-use crate::entry::{Cause, Change, Heads, NodeName, Rollout, Stop, oldest};
+use crate::entry::{Cause, Change, Heads, NodeName, Rollout, Stop, Subjects, oldest};
 use crate::error::Result;
 
 impl Subcluster<'_> {
@@ -42,6 +42,7 @@ impl Subcluster<'_> {
             ..Rollout::default()
         };
         rollout.together = self.add_members(&mut rollout.changes, &rollout.to)?;
+        rollout.revoking = self.revocations(&rollout)?;
         self.settle_stops(&mut rollout, may_keep)?;
         for confirmation in &mut self.record.unconfirmed {
             let fallback = &mut confirmation.fallback;
@@ -105,9 +106,13 @@ impl Subcluster<'_> {
             }
             self.pin_gained(&mut stop, &rollout.to)?;
             self.tie_other_repository(&stop, rollout)?;
+            let spared = spared_by_earlier(&stop, rollout);
+            let spared = split_off(&mut rollout.changes, &spared);
             let tied = take_tied(&mut rollout.changes, &stop.pins.subjects(), &stop.revisions);
             stop.suspects.extend(tied.iter().flat_map(|change| &change.stop).flat_map(|other| other.suspects.clone()));
             hold(&mut stop, &tied, &self.stable, &rollout.known);
+            note_spared(&mut stop, &spared);
+            rollout.changes.extend(spared);
             self.add_stop(stop);
         }
         let affected: BTreeSet<NodeName> = rollout.subjects().nodes();
@@ -163,4 +168,18 @@ impl Subcluster<'_> {
         }
         Ok(false)
     }
+}
+
+/// Returns the subjects that take access away, and go on although they are tied to a stop. A removal joins the stop if its
+/// service is pinned already, or if a person has aborted it before any node had it.
+fn spared_by_earlier(stop: &Stop, rollout: &Rollout) -> Subjects {
+    let mut stopped = stop.pins.subjects();
+    for change in &rollout.changes {
+        if stop.cause.needs_decision() && !change.revisions.is_disjoint(&stop.suspects) {
+            stopped.extend(change.subjects.iter());
+        }
+    }
+    let mut spared = rollout.revoking.clone();
+    spared.retain(|service, node| !stopped.contains(service, node));
+    spared
 }

@@ -45,6 +45,7 @@ impl Subcluster<'_> {
                 if commit.after != *to && !change.subjects.is_empty() {
                     change.hidden = self.hidden(&change.subjects, &commit.before, to, &paths)?;
                 }
+                change.hidden_by_layer = self.hidden_by_layer(&change.subjects, &commit.before, to, &paths)?;
             }
             changes.push(change);
         }
@@ -94,6 +95,23 @@ impl Subcluster<'_> {
         let mut hidden = subjects.clone();
         hidden.retain(|service, node| services.contains(service) && !effective.contains(service, node));
         Ok(hidden)
+    }
+
+    /// A canary that gets its own version of a file from the same commit does not test the shared version.
+    fn hidden_by_layer(&self, subjects: &Subjects, before: &Heads, to: &Heads, paths: &Paths) -> Result<Vec<Subjects>> {
+        let mut layers: BTreeMap<&str, Paths> = BTreeMap::new();
+        for path in paths {
+            if let Some((layer, _)) = path.split_once('/') {
+                layers.entry(layer).or_default().insert(path.clone());
+            }
+        }
+        if layers.len() < 2 || subjects.nodes().len() < 2 {
+            return Ok(Vec::new());
+        }
+        for node in self.nodes() {
+            layers.remove(node.name.as_str());
+        }
+        layers.values().map(|own| self.hidden(subjects, before, to, own)).collect()
     }
 
     /// Returns the subjects whose pins in a stop make a difference to `to`. That includes those of nodes that have joined since.
@@ -206,4 +224,20 @@ pub(super) fn take_tied(changes: &mut Vec<Change>, subjects: &Subjects, revision
         tied.push(change);
     }
     tied
+}
+
+/// Takes these subjects out of their changes, and returns them as changes of their own.
+pub(super) fn split_off(changes: &mut Vec<Change>, subjects: &Subjects) -> Vec<Change> {
+    let mut parts = Vec::new();
+    changes.retain_mut(|change| {
+        if !change.subjects.intersects(subjects) {
+            return true;
+        }
+        let mut part = change.clone();
+        part.retain(|service, node| subjects.contains(service, node));
+        parts.push(part);
+        change.retain(|service, node| !subjects.contains(service, node));
+        !change.subjects.is_empty()
+    });
+    parts
 }

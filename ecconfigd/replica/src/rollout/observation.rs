@@ -92,6 +92,8 @@ pub(super) struct Observation {
     pub(super) standings: BTreeMap<String, Standing>,
     /// When it was last back after an absence, if its ring tests the change.
     pub(super) back_clock_ms: Option<u64>,
+    /// The services that cannot try the change, because they were down before it.
+    pub(super) outages: Vec<String>,
     /// The change has restarted one of its services.
     pub(super) has_restarted: bool,
 }
@@ -177,7 +179,9 @@ impl Case<'_> {
         }
         let absences = verdict::absences(&self.seen.evidence, self.change).filter(|_| self.change.is_tested);
         let back_clock_ms = absences.map(|absence| absence.back_clock_ms).max();
-        Observation { standings, back_clock_ms, has_restarted: self.has_restarted() }
+        let is_unable = |service: &&String| standings.get(*service) == Some(&Standing::Unable);
+        let outages = self.change.outages.iter().filter(is_unable).cloned().collect();
+        Observation { standings, outages, back_clock_ms, has_restarted: self.has_restarted() }
     }
 
     fn has_restarted(&self) -> bool {

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use ec_wire::NodeHealth;
 
-use super::changes::take_tied;
+use super::changes::{split_off, take_tied};
 use super::observation::Observed;
 use super::subcluster::{Subcluster, revision_in};
 use crate::entry::{
-    Change, Confirmation, Deadline, Heads, NodeName, Pins, Replacement, Returning, Revisions, Stop, Subjects,
+    Cause, Change, Confirmation, Deadline, Heads, NodeName, Pins, Replacement, Returning, Revisions, Stop, Subjects,
 };
 use crate::error::Result;
 use crate::revisions::corrections::correction_of;
@@ -40,6 +40,7 @@ impl Subcluster<'_> {
         if let Some(rollout) = &mut self.record.running {
             let mut seed = stop.pins.subjects();
             seed.extend(failed.iter());
+            let spared = split_off(&mut rollout.changes, &spared_by(&stop.cause, &rollout.revoking, failed));
             let tied = match extent {
                 Extent::AllNodes => take_tied(&mut rollout.changes, &seed, &stop.revisions),
                 Extent::FailedNodes => take_tied_on_nodes(&mut rollout.changes, &seed),
@@ -51,6 +52,16 @@ impl Subcluster<'_> {
             touched.extend(subjects.nodes().into_iter().filter(|node| rollout.has_reached(node)));
             is_at_once |= rollout.together.intersects(&subjects);
             hold(&mut stop, &tied, &self.stable, &rollout.known);
+            if let Cause::Silence { nodes } = &stop.cause {
+                // They must not stop the rest of the rollout as well.
+                rollout.was_silent.extend(nodes.iter().cloned());
+            }
+            note_spared(&mut stop, &spared);
+            let is_all_spared = subjects.is_empty() && !spared.is_empty();
+            rollout.changes.extend(spared);
+            if is_all_spared {
+                return Ok(());
+            }
             // They may not have the change yet, and must not get it now.
             first.extend(rollout.excused.nodes());
         }
@@ -210,10 +221,31 @@ pub(super) fn hold(stop: &mut Stop, changes: &[Change], stable: &Heads, known: &
             stop.pins.merge(&taken.pins);
             stop.reached.extend(taken.reached.iter().cloned());
             stop.spread.extend(taken.spread.iter().cloned());
+            stop.revoking.extend(taken.revoking.iter().cloned());
         }
         stop.revisions.extend(change.revisions.iter().cloned());
     }
     stop.pins.merge(&pins);
+}
+
+/// Returns those of the `revoking` subjects that a stop leaves alone, because its pin would give access back. That is none if
+/// their service has failed itself, or if a person's decision is the cause.
+fn spared_by(cause: &Cause, revoking: &Subjects, failed: &Subjects) -> Subjects {
+    let mut spared = revoking.clone();
+    match cause {
+        Cause::Silence { .. } => {}
+        Cause::Failed { .. } | Cause::Unproven { .. } => {
+            spared.retain(|service, _| failed.by_service().all(|(other, _)| other != service));
+        }
+        _ => return Subjects::default(),
+    }
+    spared
+}
+
+/// Notes which commits of a stop go on in part.
+pub(super) fn note_spared(stop: &mut Stop, spared: &[Change]) {
+    let revisions = spared.iter().flat_map(|change| &change.revisions);
+    stop.revoking.extend(revisions.filter(|revision| stop.revisions.contains(*revision)).cloned());
 }
 
 /// Like [`take_tied`], for each node of the subjects alone. The changes stay for all other nodes.
@@ -222,8 +254,7 @@ fn take_tied_on_nodes(changes: &mut [Change], subjects: &Subjects) -> Vec<Change
     for node in subjects.nodes() {
         let mut own = changes.to_vec();
         for change in &mut own {
-            change.subjects.retain(|_, other| *other == node);
-            change.stop.iter_mut().for_each(|taken| taken.pins.retain(|_, other| *other == node));
+            change.retain(|_, other| *other == node);
         }
         tied.extend(take_tied(&mut own, subjects, &BTreeSet::new()));
     }
@@ -259,6 +290,7 @@ fn merged(older: Stop, newer: Stop) -> Stop {
     kept.revisions.extend(other.revisions);
     kept.suspects.extend(other.suspects);
     kept.reached.extend(other.reached);
+    kept.revoking.extend(other.revoking);
     kept.spread = spread;
     kept.is_retried = false;
     // No node that has its pins may lose them, so all roll back now.

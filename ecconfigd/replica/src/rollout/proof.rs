@@ -54,14 +54,19 @@ pub(super) fn duties(rollout: &Rollout, observed: &Observed) -> Vec<Duty> {
                     && !rollout.excused.contains(service, node)
                     && !change.hidden.contains(service, node)
             };
-            let duty = Duty { service: service.to_owned(), nodes: nodes.iter().filter(can_test).cloned().collect() };
-            let is_at_stake = duty.nodes.iter().any(|node| rollout.ring_of(node) > 0);
-            let can_be_met = duty.in_first_ring(rollout).chain(duty.borrowable(rollout)).next().is_some();
-            if is_at_stake && can_be_met {
-                duties.push(duty);
+            let mut testers = vec![nodes.iter().filter(can_test).cloned().collect::<Vec<_>>()];
+            for hidden in change.hidden_by_layer.iter().filter(|hidden| !hidden.is_empty()) {
+                let seeing = testers[0].iter().filter(|node| !hidden.contains(service, node));
+                testers.push(seeing.cloned().collect());
             }
+            duties.extend(testers.into_iter().map(|nodes| Duty { service: service.to_owned(), nodes }));
         }
     }
+    duties.retain(|duty| {
+        let is_at_stake = duty.nodes.iter().any(|node| rollout.ring_of(node) > 0);
+        let can_be_met = duty.in_first_ring(rollout).chain(duty.borrowable(rollout)).next().is_some();
+        is_at_stake && can_be_met
+    });
     duties.sort_by_key(|duty| duty.nodes.len());
     duties
 }

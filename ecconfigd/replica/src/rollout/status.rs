@@ -11,7 +11,7 @@ use ec_wire::{RolloutRing, RolloutStage, StopCause, SubclusterRollout};
 use super::confirm::{describe, underlying, waiting_in};
 use super::subcluster::revision_in;
 use crate::ahead::AheadRecord;
-use crate::entry::{Cause, NodeName, RepoName, Revisions, Rollout, Stop, oldest};
+use crate::entry::{Cause, NodeName, RepoName, Revisions, Rollout, Stop, names_of, oldest};
 use crate::error::Result;
 use crate::revisions::history::why_reverted;
 use crate::revisions::undoing::{not_undone, why_undone};
@@ -217,6 +217,10 @@ fn shown(state: &State, view: &View, subcluster: &RepoName, stop: &Stop, may_quo
         Cause::Unconfirmed { .. } | Cause::CutOff { .. } => StopCause::Unconfirmed,
         Cause::Upgrade => StopCause::Upgrade,
     };
+    let mut untouched = &stop.pins.subjects().nodes() - &stop.reached;
+    if !stop.revoking.is_empty() {
+        untouched.clear();
+    }
     Ok(ec_wire::Stop {
         subcluster: subcluster.to_string(),
         repo,
@@ -229,7 +233,7 @@ fn shown(state: &State, view: &View, subcluster: &RepoName, stop: &Stop, may_quo
             _ => String::new(),
         },
         failed: stop.failures.iter().map(|failure| failure.node.to_string()).collect(),
-        untouched: (&stop.pins.subjects().nodes() - &stop.reached).iter().map(ToString::to_string).collect(),
+        untouched: untouched.iter().map(ToString::to_string).collect(),
         pinned: describe_pins(stop),
         remedy: remedy(state, view, subcluster, stop)?,
         commits,
@@ -251,6 +255,11 @@ fn remedy(state: &State, view: &View, subcluster: &RepoName, stop: &Stop) -> Res
     Ok(match &stop.cause {
         Cause::Reverted { .. } => "the next rollout brings the revert".to_owned(),
         _ if reverts.is_empty() => format!("send the remaining changes with {retry}"),
+        _ if !stop.suspects.is_disjoint(&stop.revoking) => format!(
+            "commit a fix, because a revert would give back the access that {} takes away; if the change is not the cause, \
+             run {retry}",
+            names_of(stop.suspects.intersection(&stop.revoking).map(|(repo, revision)| (repo, revision)))
+        ),
         cause if cause.needs_decision() => format!("run {revert}, or send the change again with {retry}"),
         _ => format!("commit a fix, or run {revert}; if the change is not the cause, run {retry}"),
     })
@@ -272,7 +281,8 @@ fn describe_pins(stop: &Stop) -> String {
     let nodes: BTreeSet<NodeName> = subjects.nodes();
     let names: Vec<&str> = nodes.iter().map(NodeName::as_str).collect();
     let place = if stop.is_local() || names.len() == 1 { with_commas(&names) } else { "all nodes".to_owned() };
-    format!("{} {verb} at {} on {place}", with_commas(&services), revisions.join(" and "))
+    let exception = if stop.revoking.is_empty() { "" } else { ", but the removal of access goes on" };
+    format!("{} {verb} at {} on {place}{exception}", with_commas(&services), revisions.join(" and "))
 }
 
 /// Numbers of subclusters, for metrics.

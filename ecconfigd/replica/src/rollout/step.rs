@@ -195,6 +195,10 @@ impl Subcluster<'_> {
             return Ok(());
         }
 
+        // After a repair, no report says any more that the outage was older than the rollout.
+        for (node, seen) in &nodes {
+            rollout.excused.extend(seen.outages.iter().map(|service| (service.as_str(), node)));
+        }
         if rollout.is_open_to_change() && proof::replace_unable(&mut rollout, observed, &nodes, || self.importance())? {
             rollout.begin_ring(self.clock_ms);
         } else {

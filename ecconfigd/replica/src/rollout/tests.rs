@@ -5,6 +5,7 @@ mod cluster;
 mod decisions;
 mod default_rings;
 mod random;
+mod revocations;
 mod upgrade;
 
 use ec_wire::RolloutStage;
@@ -299,4 +300,15 @@ fn agent_of_the_previous_release_gets_no_pinned_target() {
     assert_eq!(stable_of(&cluster), Some(1));
     cluster.settle();
     assert_eq!(stable_of(&cluster), None);
+}
+
+#[test]
+fn node_that_joins_during_the_only_hold_waits() {
+    let mut cluster = Cluster::new(1, "[[ring]]\nnodes = ['n0']\nhold = '1m'");
+    cluster.commit(&[("web", "new")]);
+    cluster.settle();
+    cluster.join();
+    assert_eq!(cluster.due("web"), ["new", "first"]);
+    cluster.pass(60);
+    assert_eq!(cluster.due("web"), ["new", "new"]);
 }

@@ -7,16 +7,19 @@ use ec_wire::report::Probation;
 use ec_wire::{FailureCause, NodeFailure};
 
 use super::arrival::absences;
-use super::{Awaited, Change, Failure, Outcome, Subject, revision_in};
+use super::{Awaited, Change, Failure, Obstacle, Outcome, Subject, revision_in};
 use crate::verdict::evidence::NodeEvidence;
 
 /// How long after its report an agent may take to start a daemon.
-const STARTING_FOR: Duration = Duration::from_secs(5);
+const STARTING_FOR: Duration = Duration::from_secs(10);
 
 pub(super) fn judge(node: &NodeEvidence, change: &Change, subject: &Subject) -> Outcome {
     match subject {
         Subject::Service(name) => of_service(node, change, name),
         Subject::WorkingCopy => Outcome::Proven,
+        Subject::Daemon(name) if change.idle_daemons.contains(name) && !node.daemons().contains_key(name) => {
+            Outcome::Proven
+        }
         Subject::Daemon(name) => of_daemon(node, name),
     }
 }
@@ -51,7 +54,7 @@ fn of_daemon(node: &NodeEvidence, name: &str) -> Outcome {
         return if may_start {
             Outcome::Pending(Awaited::Update(format!("{name} has not started")))
         } else {
-            Outcome::WasDown
+            Outcome::Blocked(Obstacle::Service, Failure::concluded(None, format!("{name} does not run")))
         };
     };
     let reason = format!("{name}: {}", report.reason);

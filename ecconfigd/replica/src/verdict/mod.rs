@@ -126,6 +126,8 @@ pub struct Change {
     pub target: Option<Target>,
     /// Those whose plans it changes.
     pub subjects: BTreeSet<Subject>,
+    /// The daemons among them that it leaves without work.
+    pub idle_daemons: BTreeSet<String>,
     /// All other subjects count too: the caller answers for the whole node, or cannot tell what changes.
     pub includes_all: bool,
     /// The refusal of a subscribed program counts even if no document changes. Nothing says which files such a program reads.

@@ -136,11 +136,6 @@ fn daemon_warnings(node: &NodeEvidence, verdict: &Verdict) -> Vec<String> {
             warnings.extend(report.warnings.iter().map(|warning| format!("{name}: {warning}")));
         }
     }
-    for (subject, outcome) in verdict {
-        if let (Subject::Daemon(name), Outcome::WasDown) = (subject, outcome) {
-            warnings.push(format!("{name} does not run"));
-        }
-    }
     warnings
 }
 

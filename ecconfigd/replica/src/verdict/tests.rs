@@ -101,6 +101,14 @@ fn daemon_fails_only_its_own_change() {
 }
 
 #[test]
+fn daemon_that_does_not_run_fails_its_change() {
+    let of_daemon = Change { subjects: [Subject::Daemon("duravip".into())].into(), ..change() };
+    assert_eq!(result(&judged(&Node::healthy(), &of_daemon)), "failed: duravip does not run");
+    let leaving = Change { idle_daemons: ["duravip".to_owned()].into(), ..of_daemon };
+    assert_eq!(outcome(&Node::healthy(), &leaving), NodeOutcome::Proven);
+}
+
+#[test]
 fn newer_target_may_correct_a_failure() {
     let failed = Node::healthy().failing("web", FailureCause::Change);
     assert_eq!(result(&judged(&failed, &change())), "failed: web said no");

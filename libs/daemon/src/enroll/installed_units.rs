@@ -39,6 +39,12 @@ pub struct Started {
 }
 
 impl Started {
+    /// Says what is left to do, if a unit does not run.
+    pub fn failure(&self) -> Option<String> {
+        let message = format!("the node is set up, but not all of its units run: {}", self.failed.join(", "));
+        (!self.failed.is_empty()).then_some(message)
+    }
+
     /// The command that shows the result.
     pub fn next(&self) -> String {
         if self.failed.is_empty() {

@@ -10,11 +10,8 @@ use crate::simulation::{Checked, EVENTS, Promise};
 use crate::{NodeRevisions, Pins};
 
 impl World {
-    /// Plays random events, among them pins and their ends. Only a node that takes partial updates gets pins.
+    /// Plays random events, among them pins and their ends.
     pub(in crate::simulation) fn play_pins(&mut self) -> Checked {
-        if !self.is_partial {
-            return Ok(());
-        }
         for _ in 0..EVENTS {
             match self.random.usize(..6) {
                 0 | 1 => self.pin(),

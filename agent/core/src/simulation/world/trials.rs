@@ -36,9 +36,8 @@ impl World {
 }
 
 /// Returns what a trial run says about an edit after these commits. The commit of the edit has to agree.
-fn tried(is_partial: bool, commits: &[Commit], edit: Commit) -> TrialResult {
+fn tried(commits: &[Commit], edit: Commit) -> TrialResult {
     let mut world = World::new(1, None);
-    world.is_partial = is_partial;
     world.deliver(Timers::default(), 0).unwrap();
     for commit in commits {
         world.write(commit);
@@ -67,32 +66,24 @@ fn accepted(verb: Verb, services: &[&str], failed: Vec<String>) -> TrialResult {
 #[test]
 fn edit_beside_a_failure_is_accepted() {
     for failure in [BAD_CHECK, BAD_VERIFY] {
-        assert_eq!(tried(true, &[failure], &[("a", None)]), accepted(Verb::Start, &["a"], vec!["b".into()]));
+        assert_eq!(tried(&[failure], &[("a", None)]), accepted(Verb::Start, &["a"], vec!["b".into()]));
     }
 }
 
 #[test]
 fn edit_that_would_wait_is_refused() {
     // `c` comes after `b`.
-    assert_eq!(refusal(tried(true, &[BAD_CHECK], &[("c", None)])), "check of b failed; c waits for b");
+    assert_eq!(refusal(tried(&[BAD_CHECK], &[("c", None)])), "check of b failed; c waits for b");
 
-    let why = refusal(tried(true, &[&[("a", None), ("b", Some(Flaw::FailsVerify))]], &[("a", None)]));
+    let why = refusal(tried(&[&[("a", None), ("b", Some(Flaw::FailsVerify))]], &[("a", None)]));
     assert!(why.starts_with("verify of b failed") && why.ends_with("a waits for b"), "{why}");
 
-    let why = refusal(tried(true, &[], &[("a", None), ("b", Some(Flaw::FailsCheck))]));
+    let why = refusal(tried(&[], &[("a", None), ("b", Some(Flaw::FailsCheck))]));
     assert_eq!(why, "check of b failed; a waits for b");
 }
 
 #[test]
 fn correction_affects_the_waiting_services() {
     let expected = accepted(Verb::Reload, &["b", "c"], Vec::new());
-    assert_eq!(tried(true, &[BAD_VERIFY, &[("c", None)]], &[("b", None)]), expected);
-}
-
-#[test]
-fn without_partial_updates_any_failure_refuses() {
-    for failure in [BAD_CHECK, BAD_VERIFY] {
-        let why = refusal(tried(false, &[failure], &[("a", None)]));
-        assert!(why.contains("of b failed") && why.contains("`partial = true`"), "{why}");
-    }
+    assert_eq!(tried(&[BAD_VERIFY, &[("c", None)]], &[("b", None)]), expected);
 }

@@ -115,6 +115,8 @@ pub(super) struct NodeFacts {
     pub other_failures: Vec<(NodeFailure, String)>,
     /// By service: the revisions since which its probes fail.
     pub broken_by: BTreeMap<String, Vec<BlamedRevision>>,
+    /// The same for each service whose update has failed.
+    pub failed_by: BTreeMap<String, Vec<BlamedRevision>>,
     /// By failing service: its last commit, if that is recent.
     pub last_changes: BTreeMap<String, BlamedRevision>,
     /// The daemons that its documents give work.
@@ -224,6 +226,7 @@ impl NodeFacts {
             failure,
             other_failures,
             last_changes,
+            failed_by: core.effects().blame_failed_services(&record, &agent),
             broken_by: core.effects().blame_broken_services(&record, &agent),
             agent,
             needs: needs.get(name).cloned().unwrap_or_default(),

@@ -109,8 +109,8 @@ async fn start(
     }
 
     let line = request.line();
-    let RunRequest { service, command, values, force, .. } = request;
-    let order = RunOrder { service, command, values, force, caller: runner };
+    let RunRequest { service, command, values, force, hold, .. } = request;
+    let order = RunOrder { service, command, values, force, hold, caller: runner };
     let id = app.core.runs().start(&caller.actor(), line, &order, nodes, timeout).await?;
     Ok((StatusCode::CREATED, JsonBody(RunStarted { id: Some(id.to_string()), nodes: names })))
 }

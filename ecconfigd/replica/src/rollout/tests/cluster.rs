@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use config_documents::schema::logins;
 use ec_wire::actions::{Action, Update, Verb};
 use ec_wire::report::{HeldService, Partial, Report};
 use ec_wire::spec::{DeclaredService, InstalledDirectory};
@@ -40,6 +41,8 @@ pub(super) struct Node {
 pub(super) struct Cluster {
     pub(super) leader: Leader,
     pub(super) nodes: Vec<Node>,
+    /// The service `db` installs its file where the recipe `logins` has its lists.
+    pub(super) has_logins: bool,
     /// The text of each service's only file, by revision.
     texts: BTreeMap<u64, BTreeMap<String, String>>,
     _dir: tempfile::TempDir,
@@ -55,7 +58,7 @@ impl Cluster {
         let dir = tempfile::tempdir().unwrap();
         let mut leader = Leader::at_version(dir.path(), &[RepoName::global(), default()], version).unwrap();
         leader.commit("admin", (&RepoName::global(), 0), vec![put("motd", "hello")], "First", None).unwrap();
-        let mut cluster = Self { leader, nodes: Vec::new(), texts: BTreeMap::new(), _dir: dir };
+        let mut cluster = Self { leader, nodes: Vec::new(), has_logins: false, texts: BTreeMap::new(), _dir: dir };
         let mut files = SERVICES.map(|service| (service, "first")).to_vec();
         files.extend((!policy.is_empty()).then_some(("policy", policy)));
         cluster.store("admin", &files, "First", None);
@@ -71,14 +74,18 @@ impl Cluster {
         self.act(self.nodes.len() - 1);
     }
 
-    /// Commits the texts of some services, and returns the revision. The leader does not take a step.
+    /// Commits the texts of some services, and returns the revision. `LAYER/SERVICE` names a file that only the leader compares. The
+    /// leader does not take a step.
     pub(super) fn store(&mut self, user: &str, files: &[(&str, &str)], message: &str, confirm_ms: Option<u64>) -> u64 {
         let base = self.head();
         let mut texts = self.texts.get(&base).cloned().unwrap_or_default();
         let mut changes = Vec::new();
         for (service, text) in files {
-            let path =
-                if *service == "policy" { ".rollout.toml".to_owned() } else { format!("default/{service}/conf") };
+            let path = match *service {
+                "policy" => ".rollout.toml".to_owned(),
+                _ if service.contains('/') => format!("{service}/conf"),
+                _ => format!("default/{service}/conf"),
+            };
             changes.push(put(&path, text));
             texts.insert((*service).to_owned(), (*text).to_owned());
         }
@@ -152,6 +159,10 @@ impl Cluster {
         let mut partial =
             Partial { revisions: target.unpinned().clone(), pins: target.pins.clone(), ..Partial::default() };
         let mut report = blank_report(&target);
+        if self.has_logins {
+            let place = json!({ "to": logins::DIRECTORY, "mode": 0o644 });
+            report.declarations.services[1].directories[0].destination = serde_json::from_value(place).unwrap();
+        }
         for service in SERVICES {
             let text = self.text_at(service, target.due(service));
             let runs = self.nodes[index].runs.get(service).cloned().unwrap_or_default();

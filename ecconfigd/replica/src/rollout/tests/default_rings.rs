@@ -26,6 +26,13 @@ fn rings_are_one_node_half_and_the_rest() {
 }
 
 #[test]
+fn node_with_its_own_version_tests_no_shared_file() {
+    let mut cluster = Cluster::new(3, "");
+    cluster.commit(&[("web", "new"), ("n0/web", "own")]);
+    assert_eq!(rings(&cluster), ["1", "0", "2"]);
+}
+
+#[test]
 fn bad_commit_reaches_one_node() {
     let mut cluster = Cluster::new(3, "");
     cluster.commit(&[("web", "bad")]);

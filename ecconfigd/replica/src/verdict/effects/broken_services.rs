@@ -35,6 +35,19 @@ impl Effects<'_> {
         revisions
     }
 
+    /// Returns, by service, the revisions that can have caused each failed update of a node.
+    pub fn blame_failed_services(
+        self,
+        node: &NodeRecord,
+        agent: &NodeEvidence,
+    ) -> BTreeMap<String, Vec<BlamedRevision>> {
+        let named = agent.failed_services().into_iter().chain(agent.failure().and_then(|failure| failure.service));
+        // A report may name revisions that a restore has lost.
+        named
+            .map(|name| (name.clone(), self.suspects_of_update(node, agent, Some(&name)).unwrap_or_default()))
+            .collect()
+    }
+
     /// Returns the last commit that has changed a service on a node, if it is recent.
     pub fn recent_change(self, node: &NodeRecord, agent: &NodeEvidence, service: &str) -> Option<BlamedRevision> {
         let to = revisions::heads_of(node, agent.runs_of(service))?;

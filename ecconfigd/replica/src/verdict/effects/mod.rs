@@ -113,11 +113,21 @@ impl Effects<'_> {
         if is_of_machine && failure.service.is_none() {
             return Ok(None);
         }
-        let runs = failure.service.as_ref().map_or(agent.runs(), |service| agent.runs_of(service));
-        let tried = failure.service.as_ref().map_or(agent.tried(), |service| agent.tried_for(service));
+        Ok(self.suspects_of_update(node, agent, failure.service.as_deref())?.into_iter().next())
+    }
+
+    /// Returns the [suspects](Self::suspects) between what a service runs and what it has tried.
+    fn suspects_of_update(
+        self,
+        node: &NodeRecord,
+        agent: &NodeEvidence,
+        service: Option<&str>,
+    ) -> Result<Vec<BlamedRevision>> {
+        let runs = service.map_or(agent.runs(), |service| agent.runs_of(service));
+        let tried = service.map_or(agent.tried(), |service| agent.tried_for(service));
         let tried = tried.and_then(|tried| revisions::heads_of(node, tried));
-        let Some((from, to)) = revisions::heads_of(node, runs).zip(tried) else { return Ok(None) };
-        Ok(self.suspects(node, failure.service.as_deref(), &from, &to)?.into_iter().next())
+        let Some((from, to)) = revisions::heads_of(node, runs).zip(tried) else { return Ok(Vec::new()) };
+        self.suspects(node, service, &from, &to)
     }
 
     /// Returns the revisions that change a service of a node and have not been undone. The oldest that can be reverted comes first.

@@ -140,8 +140,7 @@ impl Effects<'_> {
         let Some(failure) = shown.failure.take() else { return shown };
         let failed = failure.service.clone().unwrap_or_default();
         let broken = evidence.probations().get(&failed).and_then(|probation| probation.failure.as_ref());
-        if let Some(why) = broken.filter(|_| !evidence.failed_services().contains(&failed)) {
-            shown.reason = Some(format!("{failed} fails since the update, which stays in use: {why}"));
+        if broken.is_some() && !evidence.failed_services().contains(&failed) {
             let suspects = self.blame_broken_services(node, evidence).remove(&failed).unwrap_or_default();
             let own = suspects.iter().find(|suspect| suspect.repo == repo.as_str() && suspect.revision == revision);
             shown.failure = Some(ec_wire::NodeFailure { blamed: own.or(suspects.first()).cloned(), ..failure });
@@ -265,6 +264,7 @@ impl Case<'_> {
 fn add_impact(change: &mut Change, impact: &Impact) {
     change.subjects.extend(impact.services.iter().map(|name| Subject::named(name)));
     change.subjects.extend(impact.daemons.iter().cloned().map(Subject::Daemon));
+    change.idle_daemons.extend(impact.idle_daemons.iter().cloned());
     change.is_in_layers |= impact.is_in_layers;
 }
 

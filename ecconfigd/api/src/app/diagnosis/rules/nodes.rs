@@ -3,6 +3,7 @@
 use config_documents::schema::outbound::AlertEvent;
 use ec_wire::clock::is_of_the_future;
 use ec_wire::diagnosis::DaemonState;
+use ec_wire::name_lists::with_commas;
 use ec_wire::remedies::{remedy_for, revert_command};
 use ec_wire::spec::DeclaredBy;
 use ec_wire::{BlamedRevision, FailureCause, NodeFailure, NodeHealth, NodeReport, ReportState, ServiceHealth};
@@ -153,7 +154,15 @@ fn failed_update(node: &NodeFacts, report: &NodeReport, failure: &NodeFailure, w
     };
     let what = failure.blamed.as_ref().map_or_else(|| "its target".to_owned(), ToString::to_string);
     let mut found = Found::new(kind, format!("agent could not apply {what}{why}"));
-    found.own_remedy = Some(sentence(&remedy_for(failure, node.name(), Some(why))));
+    let mut remedy = sentence(&remedy_for(failure, node.name(), Some(why)));
+    let suspects = failure.service.as_ref().and_then(|service| node.failed_by.get(service)).map(Vec::as_slice);
+    if let Some(all @ [_, _, ..]) = suspects
+        && matches!(failure.cause, FailureCause::Change | FailureCause::WentBack)
+    {
+        let names = with_commas(&all.iter().map(ToString::to_string).collect::<Vec<_>>());
+        remedy = format!("Any of {names} can be the cause, so read `eccfg log` first. {remedy}");
+    }
+    found.own_remedy = Some(remedy);
     match (&failure.blamed, &failure.service) {
         (Some(blamed), _) => found.about_revision(&blamed.repo, blamed.revision),
         (None, Some(service)) => found.about(service),
