@@ -715,13 +715,14 @@ fn boot_toml_is_reloaded_on_change() {
 #[test]
 #[ignore = "release tier"]
 fn debounce_combines_changes_into_one_reload() {
-    // Long enough for three commits on a machine that stalls.
+    // Long enough for two commits on a machine that stalls.
     let mut node = Node::with_options(&["web"], "debounce = \"20s\"");
     let script = step_script(&node.dir);
     let reload = format!("[\"sh\", \"-c\", \"date +%s%N >> {}/times; exec {script}\"]", node.dir.display());
     replace_command(&node, "reload", &reload);
     let first = node.start().repos["default"].revision;
-    for content in ["second", "third", "fourth"] {
+    // The second commit restarts the rollout. A further one would wait for its end.
+    for content in ["second", "third"] {
         node.commit(&[("web", content)]);
     }
     let last = node.server.head("default").revision;
@@ -731,7 +732,7 @@ fn debounce_combines_changes_into_one_reload() {
         std::fs::read_to_string(node.dir.join("times")).unwrap().lines().map(|line| line.parse().unwrap()).collect();
     // The debounce counts from the beginning of an update, and its reload comes a varying moment later.
     assert!(times_ns.windows(2).all(|pair| pair[1] - pair[0] >= 10_000_000_000), "{times_ns:?}");
-    let first_and_last = [format!("web reload r{first} first"), format!("web reload r{last} fourth")];
+    let first_and_last = [format!("web reload r{first} first"), format!("web reload r{last} third")];
     assert_eq!(reloads, first_and_last);
 }
 

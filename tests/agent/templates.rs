@@ -88,10 +88,12 @@ fn workers_are_reused_and_replaced() {
     let (server, agent) = (service.node.server.pid(), service.node.agent.pid());
     service.node.wait_healthy(service.commit(&[(TEMPLATE, "one {{ node.name }}\n")]));
     let before = [workers(server), workers(agent)].concat();
-    assert_eq!(before.len(), 2);
+    // The server compares plans for the rollout and for the report concurrently, so it may have two.
+    assert!(matches!((workers(server).len(), workers(agent).len()), (1 | 2, 1)), "{before:?}");
     service.node.wait_healthy(service.commit(&[(TEMPLATE, "two {{ node.name }}\n")]));
-    assert_eq!([workers(server), workers(agent)].concat(), before);
-    for worker in before {
+    let after = [workers(server), workers(agent)].concat();
+    assert!(after.len() <= 3 && before.iter().all(|worker| after.contains(worker)), "{before:?}, then {after:?}");
+    for worker in after {
         lab::signal(worker, Signal::SIGKILL);
     }
     assert_serves(&service);

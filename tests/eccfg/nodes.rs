@@ -75,6 +75,8 @@ fn status_shows_the_report_of_the_node() {
     agent.spawn();
     session.checkout("a");
     session.edit("a/default/web/page", "good\n");
+    // A pin would replace the report of the failure.
+    session.edit("a/.rollout.toml", lab::node::TOLERANT_RING);
     session.run("a", &["commit", "--add-all", "-m", "good"]);
     server.report(2, ReportState::Healthy);
     session.run("a", &["status", "--output"]);

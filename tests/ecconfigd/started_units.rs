@@ -24,6 +24,14 @@ fn override_unit(machines: &Machines, name: &str, unit: &str, settings: &str) {
     machines.run(name, &format!("{write}; systemctl daemon-reload"));
 }
 
+/// Returns the standard output of a command that has to exit with 1.
+#[track_caller]
+fn failing(machines: &Machines, name: &str, command: &str) -> String {
+    let output = machines.shell(name, command);
+    assert_eq!(output.status.code(), Some(1), "{output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
 #[track_caller]
 fn assert_has_lines(output: &str, lines: &[&str]) {
     for line in lines {
@@ -37,10 +45,11 @@ fn failed_units_are_not_reported_as_started() {
     let machines = boot(&["n1", "n2"]);
 
     override_unit(&machines, "n1", "eccfg-agent", DIES_AT_ONCE);
-    let output = machines.run("n1", INIT);
+    let output = failing(&machines, "n1", INIT);
     assert_has_lines(
         &output,
         &[
+            "error: the node is set up, but not all of its units run: eccfg-agent",
             "Started ecconfigd, now and at every boot",
             "Next: systemctl status eccfg-agent",
             "note: eccfg-agent did not start, or ended at once",
@@ -51,7 +60,8 @@ fn failed_units_are_not_reported_as_started() {
     machines.run("n2", "systemctl mask eccfg-agent");
     let token = machines.run("n1", "eccfg node token --client");
     let server = "--server https://n1.example:2027";
-    let output = machines.run("n2", &format!("eccfg node enroll --node web1 {server} --token {} 2>&1", token.trim()));
+    let output =
+        failing(&machines, "n2", &format!("eccfg node enroll --node web1 {server} --token {} 2>&1", token.trim()));
     assert_has_lines(&output, &["Next: systemctl status eccfg-agent", "note: systemctl cannot start eccfg-agent"]);
     assert!(!output.contains("Started"), "{output}");
 
@@ -60,7 +70,7 @@ fn failed_units_are_not_reported_as_started() {
     override_unit(&machines, "n2", "eccfg-agent", FAILS_TO_START);
     let token = machines.run("n1", "eccfg node token");
     let join = "ecconfigd join --json --data /var/lib/eccluster/ecconfigd --node n2 --listen n2.example:2027";
-    let output = machines.run("n2", &format!("{join} {server} --token {}", token.trim()));
+    let output = failing(&machines, "n2", &format!("{join} {server} --token {}", token.trim()));
     let report: serde_json::Value = serde_json::from_str(&output).unwrap();
     assert!(report["started"].as_array().is_none_or(Vec::is_empty), "{output}");
     assert_eq!(report["next"], "systemctl status ecconfigd eccfg-agent");

@@ -70,14 +70,15 @@ counts() {
 
 console_agrees_with_the_commands() {
   web_and_mail
+  tolerate_failures
   fails put default/web/conf BAD --wait
   bad=$(revision)
   put default/mail/conf two --wait
   eccfg rollout | has 'is done, but another change has failed on 1 of its nodes'
-  counts / message:Changedefault/mail/conf | has 'healthy:1,failed:0,blocked:0'
-  counts / message:Changedefault/web/conf | has 'healthy:0,failed:1,blocked:0'
+  counts / message:Changedefault/mail/conf | has 'healthy:1,failed:0,pinned:0,blocked:0'
+  counts / message:Changedefault/web/conf | has 'healthy:0,failed:1,pinned:0,blocked:0'
   fails put default/web/more two --wait
-  counts /rollouts/default rollouts: | has "healthy:0,failed:0,blocked:1,blocked_by:[${bad}ofdefault]"
+  counts /rollouts/default rollouts: | has "healthy:0,failed:0,pinned:0,blocked:1,blocked_by:[${bad}ofdefault]"
 }
 
 console_preview_names_what_a_correction_lets_in() {
@@ -159,6 +160,7 @@ revert_changes_only_its_own_service() {
 
 killed_agent_finishes_a_partial_update() {
   web_and_mail
+  tolerate_failures
   # The first try of each update ends with the plan of web.
   fails put a/services.toml "$(service web a | sed "s/from = 'web'/from = 'none'/")\n$(service mail a)" --wait
   for point in begun exchanged installed recorded; do
@@ -489,17 +491,13 @@ commit_during_an_outage() {
   put default/mail/conf two
 }
 
-commit_for_one_blocked_node_is_kept() {
+commit_for_one_failing_node_is_pinned_until_its_retry() {
   commit_during_an_outage
   eventually "eccfg rollout | has 'is not healthy on 1 of its nodes'"
 
-  # The borrowed node answers before the canary.
-  stop a
-  put b/mail/more kept
-  eventually "eccfg rollout | has 'failed: blocked by'"
-  agent a
-  eventually "eccfg rollout | has 'is not healthy on 1 of its nodes'"
-  fails eccfg wait --all-rings | has 'blocked by'
+  # No other node can test it, so the failing one counts.
+  fails put b/mail/more kept --wait | has 'check of mail failed'
+  pinned 'mail stays at'
 
   rm b/dead
   mail_is b healthy
@@ -535,6 +533,7 @@ doctor_names_all_commits_that_waited() {
   commit_during_an_outage
   good=$(revision)
   fails eccfg wait --all-rings
+  put .rollout.toml '[[ring]]\nmax_failed = 1000'
   put b/mail/more deadly
   bad=$(revision)
   eventually "eccfg rollout | has 'Revision ${bad#r} of default is not healthy on 1 of its nodes'"
@@ -542,16 +541,17 @@ doctor_names_all_commits_that_waited() {
   rm b/dead
   mail_is b healthy
   fails eccfg node retry b
-  eventually "examine; has 'after $good of default and $bad of default, mail is failing' < findings"
-  has 'Any of these 2 revisions' < findings
+  eventually 'test ! -e b/mail/more'
+  eventually "examine; grep 'Any of' findings | grep '$good of default' | has '$bad of default'"
 }
 
 retry_shows_why_a_service_fails_now() {
   web_and_mail "health = ['sh', '-c', '! cat $D/outage']\nhealth_interval = '50ms'"
+  tolerate_failures
   echo 'old reason' > outage
   mail_is a failing
   echo 'new reason' > outage
-  put default/mail/conf two --wait
+  fails put default/mail/conf two --wait
   eccfg node retry a 2>&1 | has 'a: mail is failing: health failed: new reason'
 }
 
@@ -568,13 +568,14 @@ recovery_of_the_later_nodes_ends_a_rollout() {
   mail_needs_a_database 200ms 0s c
   for name in b c; do ln -s "$D/a/mail/new" $name/ill; done
   put default/mail/new file
-  eventually "eccfg wait | has '2 degraded'"
+  eventually "eccfg rollout | has 'b, c: mail is failing'"
   rm b/ill c/ill
   eccfg wait --all-rings --timeout 2m
 }
 
 pending_probe_is_not_called_a_failure() {
   web_and_mail "health = ['sh', '-c', 'while test -e $D/hang; do sleep 0.05; done']\nhealth_timeout = '5m'"
+  tolerate_failures
   fails put default/web/conf BAD --wait
   touch hang
   put default/mail/conf two
@@ -860,7 +861,7 @@ retry_waits_for_health() {
   mail_is a failing
   rm a/dead
   mail_is a healthy
-  fails eccfg node retry a | has 'has the update, and mail is failing'
+  fails eccfg node retry a | has 'health of mail failed'
 }
 
 ring_borrows_beside_an_outage_from_its_wait() {
@@ -1017,6 +1018,7 @@ version_of_a_running_update_is_in_use() {
 taker_of_a_held_path_waits_too() {
   # The directory of app is inside that of web, so either can install a/web/app/page.
   web_and_mail "$(service app a | sed "s|$D/a/app|$D/a/web/app|")"
+  tolerate_failures
   put default/web/app/page 'of web' --wait
   fails put default/web/conf BAD --wait
   bad=$(revision)
@@ -1143,6 +1145,7 @@ follow_remedy() {
 
 remedies_end_two_bad_commits() {
   web_and_mail
+  tolerate_failures
   # In different files, the older one comes first. Once it is undone, it is no longer to blame.
   fails put default/web/conf BAD --wait
   older=$(revision)
@@ -1189,8 +1192,8 @@ unhealthy_canaries_count_against_max_failed() {
   eccfg rollout "$change" | has 'is running'
 
   touch b/weak
-  pinned 'b: health of mail failed'
-  pinned 'a: health of mail failed'
+  pinned 'b: during the hold, health of mail failed'
+  pinned 'a: during the hold, health of mail failed'
   eventually 'has one < b/mail/conf'
   # The last ring has loaded only its first files.
   reloaded c mail

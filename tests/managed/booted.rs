@@ -349,6 +349,20 @@ fn address_waits_for_its_new_service() {
 
 #[test]
 #[ignore = "release tier"]
+fn program_that_crashes_soon_reaches_one_node() {
+    let machines = shop_with_an_address();
+    let crashing = "mkdir /etc/systemd/system/shop.service.d; cd /etc/systemd/system/shop.service.d
+        printf '[Service]\\nRestart=on-failure\\nExecStart=\\nExecStart=sh /etc/shop/run\\n' > crash.conf
+        echo 'if grep -q crash /etc/shop/conf; then t=4; fi
+        timeout ${t:-0} systemd-socket-activate --accept --inetd --listen 8080 cat' > /etc/shop/run; systemctl daemon-reload";
+    for node in ["n1", "n2"] {
+        machines.run(node, crashing);
+    }
+    play_on(&machines, "crash_is_pinned_in_the_hold");
+}
+
+#[test]
+#[ignore = "release tier"]
 fn restart_hands_the_address_over() {
     let machines = shop_with_an_address();
     for node in ["n1", "n2"] {
@@ -362,4 +376,19 @@ fn restart_hands_the_address_over() {
     }
     play_on(&machines, "both_can_serve_the_address");
     play_on(&machines, "failing_shop_needs_no_handover");
+    play_on(&machines, "restart_ends_at_a_program_that_dies_soon");
+}
+
+#[test]
+#[ignore = "release tier"]
+fn update_that_restarts_hands_the_address_over() {
+    let machines = shop_with_an_address();
+    for node in ["n1", "n2"] {
+        machines.run(node, ": > /root/at-stop");
+    }
+    play_on(&machines, "restart_shop_by_a_commit");
+    for node in ["n1", "n2"] {
+        let addresses = machines.run(node, "cat /root/at-stop");
+        assert!(addresses.contains("10.78.0.") && !addresses.contains("10.78.0.100"), "{node}: {addresses}");
+    }
 }

@@ -343,8 +343,10 @@ node_without_records_loads_beside_a_refusal() {
   rm a/data/state.{,spare.}json
   echo edited > a/web/conf
   put default/web/conf two
+  is a silent
+  eventually "eccfg node list | grep '^a ' | has 'default $(revision | tr -d r),'"
   : > a/steps
   agent a
-  fails eccfg wait | has 'edited by hand'
+  eventually "fails eccfg wait | has 'edited by hand'"
   reloaded a mail
 }

@@ -203,23 +203,41 @@ wait_awaits_a_changed_health() {
 
 changed_health_that_fails_is_blamed() {
   app_with_health
-  fails redeclare_app "health = ['false']\nhealth_interval = '50ms'" --wait | has 'app fails since the update'
+  fails redeclare_app "health = ['false']\nhealth_interval = '50ms'" --wait | has 'health of app failed'
   bad=$(revision)
   put default/web/conf two --wait
   fails eccfg doctor > findings
-  has "after $bad of default, app is failing" < findings
-  has "eccfg revert --commit $bad --repo default" < findings
+  has "rollout-stopped (default:$bad)" < findings
+  has "eccfg revert --commit $bad" < findings
   revert "$bad"
 }
 
+# The ring tolerates the failure, so no pin comes. The node has to roll back by itself.
 commit_that_breaks_health_fails() {
   app_with_health
-  fails put default/app/conf deadly --wait | has 'app fails since the update'
+  tolerate_failures
+  fails put default/app/conf deadly --wait | has 'health of app failed'
   bad=$(revision)
-  has deadly < a/app/conf
-  put default/web/conf two --wait 2>&1 | has '1 degraded'
-  stop a; agent a
+  eventually 'has one < a/app/conf'
+  put default/web/conf two --wait 2>&1 | has 'another change has failed'
+  has one < a/app/conf
   fails eccfg wait "$bad" | has "eccfg revert --commit $bad"
   revert "$bad" > said 2>&1
   fails grep degraded said
+}
+
+node_that_was_off_rolls_a_deadly_change_back() {
+  app_with_health
+  stop a
+  is a silent
+  put default/app/conf deadly
+  bad=$(revision)
+  eventually "eccfg rollout --json | tr -d ' \n' | has '\"rings\":[]'"
+  : > a/steps
+  agent a
+  eventually "eccfg node list | has 'went back by itself'"
+  has one < a/app/conf
+  reloaded a app app
+  fails eccfg wait "$bad" | has 'health of app failed'
+  put default/app/conf three --wait
 }

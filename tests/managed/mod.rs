@@ -210,7 +210,7 @@ stories! {
     #[ignore = "release tier"]
     shared_outage_spreads_no_untested_commit,
     #[ignore = "release tier"]
-    commit_for_one_blocked_node_is_kept,
+    commit_for_one_failing_node_is_pinned_until_its_retry,
     #[ignore = "release tier"]
     earlier_rollout_names_the_nodes_that_lack_it,
     #[ignore = "release tier"]
@@ -387,6 +387,8 @@ stories! {
     changed_health_that_fails_is_blamed,
     #[ignore = "release tier"]
     commit_that_breaks_health_fails,
+    #[ignore = "release tier"]
+    node_that_was_off_rolls_a_deadly_change_back,
     sources_and_maintenance_need_control,
     maintenance_stops_at_a_failure_and_resumes,
     #[ignore = "system tier"]

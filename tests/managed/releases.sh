@@ -121,10 +121,12 @@ wrong_checksum_changes_nothing() {
 absent_host_is_tried_again() {
   first_release
   stop www
-  fails deploy 2 --wait | has 'the agent tries again'
+  fails deploy 2 --wait > said
+  has 'the agent tries again' < said
+  has 'app stays at' < said
   reloaded a
   serve_releases
-  is a healthy
+  eccfg rollout retry --wait
   reloaded a migrate-2 run-2
 }
 

@@ -43,6 +43,17 @@ health = ['test', '!', '-e', '/run/ill']\nsettle = '0s'\ntimeout = '5s'"
   eventually 'eccfg service list --node n1 | grep ^shop | has healthy'
 }
 
+# Runs on n1. The program of that node ends two seconds after each further start.
+restart_ends_at_a_program_that_dies_soon() {
+  mkdir -p /run/systemd/system/shop.service.d
+  printf '[Service]\nRestart=no\nExecStart=\nExecStart=/bin/sh -c "sleep 2; exit 1"\n' > /run/systemd/system/shop.service.d/dies.conf
+  fails eccfg run shop restart --all > said
+  has 'has failed after its reload' < said
+  has 'eccfg run shop restart --node n2' < said
+  rm -r /run/systemd/system/shop.service.d
+  on_n1 shop restart
+}
+
 restart_leaves_out_a_service_without_files() {
   unit /etc/systemd/system shop.service
   start
@@ -76,6 +87,21 @@ address_waits_for_its_new_service() {
 # can_serve NODES: exactly these can serve the address.
 can_serve() { echo "<$(duravip show --json | tr -d ' \n' | grep -oP '"candidates":\[\K[^]]*' | tr , '\n' | sort | xargs)>" | has "<$1>"; }
 both_can_serve_the_address() { can_serve 'n1 n2'; }
+
+# systemd starts the program again at once, so each probe passes.
+crash_is_pinned_in_the_hold() {
+  file shop/conf crash
+  fails commit > said
+  has 'during the hold, verify of shop failed: the unit shop' < said
+  has 'has crashed' < said
+  has untouched < said
+}
+
+# Without a hold, the second node gives way as soon as the first has reported.
+restart_shop_by_a_commit() {
+  file shop/conf two
+  eccfg commit --wc ~/conf -m Restart --wait --skip-holds | has 'restarted shop'
+}
 
 failing_shop_needs_no_handover() {
   systemctl kill --signal KILL shop

@@ -153,7 +153,7 @@ queued_fix_may_restore_the_former_lines() {
   eventually 'has new < a/web/more'
   eccfg wait --first-ring
   has three < a/mail/conf
-  fails eccfg wait "$bad" --first-ring
+  has one < a/web/conf
 }
 
 # queue_two FIRST SECOND: two versions of a file that has "one" and "old". The canary gets the first when both exist.
@@ -226,7 +226,7 @@ failed_node_counts_only_in_its_subcluster() {
   two_subclusters
   put global/web/conf BAD
   bad=$(eccfg log --repo global --limit 1 | grep -o -m1 '^r[0-9]*')
-  is c failed
+  eventually "eccfg rollout $bad --repo global | has 'in second is stopped'"
   put global/web/conf fixed --first-ring
   put default/mail/conf two --first-ring
   eventually "eccfg rollout $bad --repo global | has 'in second is replaced'"
@@ -236,6 +236,7 @@ failed_node_counts_only_in_its_subcluster() {
 copy_of_a_bad_file_shifts_no_blame() {
   web_and_mail
   stop a
+  is a silent
   put default/web/conf BAD
   bad=$(revision)
   put a/web/conf BAD

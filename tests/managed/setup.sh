@@ -27,7 +27,7 @@ half_a_result_of_a_crash_is_accepted() {
   stop a; agent a
   fails eccfg wait | has '`eccfg node discard a app`'
   eccfg node discard a app | has "Accepted  $D/result"
-  is a healthy
+  eccfg rollout retry --wait
   test ! -e result/last
   reloaded a app
 }

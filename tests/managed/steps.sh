@@ -53,11 +53,13 @@ killed_agent_rolls_back_only_the_failed_service() {
 service_that_needs_the_undone_files_goes_back_too() {
   three_services "check = ['grep', '-qFf', '$D/a/web/conf', '$D/a/app/conf']"
   stop a
+  is a silent
   put default/app/conf 'two BAD'
   put default/web/conf two
   put default/mail/conf two
+  eventually "eccfg node list | grep '^a ' | has 'default $(revision | tr -d r),'"
   agent a
-  eccfg wait "$(revision)"
+  eventually "eccfg wait $(revision)"
   cat a/{app,mail,web}/conf | xargs | has 'one two one'
   eccfg node list | has 'web waits for app'
   fails grep web= a/steps

@@ -43,7 +43,7 @@ only_managed_nodes_follow_the_layers() {
 wait_names_a_log_input_in_use() {
   server
   node a
-  put default/logd.toml '[log.app]' --wait 2>&1 | has 'warning: a: logd does not run'
+  fails put default/logd.toml '[log.app]' --wait | has 'a  failed: logd does not run'
   ECCLUSTER_CONFIG=$D/a/etc ECCLUSTER_RUN=$D/a/run "$E" logd run --conf "$D/a/conf" --data "$D/a/logd" --listen 127.0.0.1:0 >> a/log 2>&1 &
   eventually "ECCLUSTER_RUN='$D/a/run' '$E' logd logs"
   put default/logd.toml "[log.app]\ninput = 'syslog:tcp://$LISTEN'" --wait > said 2>&1
@@ -108,7 +108,7 @@ trial_checks_new_services_and_installs_nothing() {
   node a --managed
   eccfg bootstrap --clustername default --wc me
   echo new > me/default/app/new
-  eccfg try --wc me 2>&1 | has 'nothing to try; to include the new files, repeat the command with --add-all'
+  fails eccfg try --wc me | has 'to include them, repeat the command with -A'
   rm me/default/app/new
   printf '[service.app]\n%s\ncheck = ["false"]\n' "$(keys app a app)" > me/default/services.toml
   fails eccfg try --wc me --node a | has 'check of app failed'

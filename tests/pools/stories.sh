@@ -348,8 +348,9 @@ silence_counts_only_against_a_fetched_change() {
   findings | has pool-member-silent
   findings | fails grep node-silent
 
-  # Silent members fail no other commit, and leave their places to new ones.
-  put web/app/conf three --wait
+  # The member that has failed counts for a fix. In a retry it does not, and silent members leave their places to new ones.
+  fails put web/app/conf three --wait | has 'eccfg rollout retry'
+  eccfg rollout retry --wait
   arrive z
   backends x y z
 }

@@ -32,8 +32,8 @@ has web/app/db password=$PASSWORD
 says "password=<secret db@$(version db)>" eccfg render app/db --node web --wc web/etc/conf
 says "web  *app .*default/app/db.j2" eccfg secret list db
 says "web  *app .*default/app/site.key.j2" eccfg secret list a-key
-refuses "not healthy" put default/app/plain broken --wait
-prints '\[secret\]' eccfg status --node web
+refuses "has stopped" put default/app/plain broken --wait
+prints '\[secret\]' eccfg rollout
 put default/app/plain plain --wait
 for text in "${PASSWORD:3:9}" binary-Qe82nFc; do nowhere "$text" '/web/(app|agent/secrets)/|/a.p12'; done
 

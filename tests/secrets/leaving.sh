@@ -27,12 +27,12 @@ eventually is_gone_from mx first-Kp83mWz
 join_group mx front
 eventually has mx/app/pw first-Kp83mWz
 put front/app/other other --confirm 1h --wait
-leave_group --wait
+refuses "unless it is confirmed" leave_group --wait
 has mx/app/pw first-Kp83mWz
 join_group mx front
 eventually is_healthy mx
-eccfg wait
 eccfg confirm
+eccfg wait
 store pw second-Gt47hBi --wait
 eventually nowhere first-Kp83mWz
 

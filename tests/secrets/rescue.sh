@@ -21,7 +21,7 @@ node off --node off
 store kept $KEPT --service app --group all
 store pw before-Hc73kWe --service app --group all
 put default/app/kept.j2 '{{ secret("kept") }}'
-put default/app/pw.j2 '{{ secret("pw") }}'
+put default/app/pw.j2 '{{ secret("pw") }}' --wait
 back_up
 store pw $ROTATED
 printf '\5\2\0\377 only here\n' >keytab
@@ -44,8 +44,8 @@ stop web
 run_agent web
 echo $ROTATED >web/app/copy
 eventually refuses "contains the value" adopt web "$W/web/app/copy"
-refuses "not healthy" put default/app/plain broken --wait --timeout 10s
-eventually prints '\[secret\]' eccfg status --node web
+refuses "has stopped" put default/app/plain broken --wait
+eventually prints '\[secret\]' eccfg rollout
 nowhere "${ROTATED:2:9}" '/off/|/web/agent/rescued/|/web/app/copy'
 rm web/app/copy
 put default/app/plain plain

@@ -226,9 +226,9 @@ deployment_names_a_node_that_differs() {
   save Hot
   deploy | has 'default runs'
 
-  # The node still has the deployed revision, and has failed with one of the other repository.
+  # A pin that holds only the other repository does not fail a deployment.
   fails put global/web/more BAD --wait
-  fails deploy | has 'not healthy on'
+  deploy | has 'default runs'
 }
 
 withdrawn_commit_needs_force_to_return() {
@@ -342,7 +342,7 @@ pinned_deployment_waits_for_its_correction() {
   risky=$(revision)
   git -C project revert --no-edit HEAD
   deploy
-  fails eccfg wait "$risky" | has reverted
+  fails eccfg wait "$risky" | has "reverts $risky"
 }
 
 deployment_that_breaks_health_is_not_promoted() {
@@ -352,7 +352,7 @@ deployment_that_breaks_health_is_not_promoted() {
   eccfg subcluster create production
   write default/app/conf deadly
   save Deadly
-  fails deploy | has 'app fails since the update'
+  fails deploy | has 'health of app failed'
   write default/web/conf two
   save Unrelated
   fails deploy

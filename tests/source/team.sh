@@ -72,6 +72,8 @@ absent_node_gives_only_a_note() {
   eventually "has changed < d/conf/global/README.md"
   is d healthy
   stop d
+  is c silent
+  is d silent
 
   write default/web/conf two
   save Web

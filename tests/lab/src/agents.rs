@@ -161,12 +161,14 @@ impl Agents {
         let (applied, begun) = (servers.applied().await, Instant::now());
         let revision = servers.commit("default/arrival.txt", "arrived in rings").await;
         let path = format!("/api/v1/repos/default/rollouts/{revision}");
+        // The rings are listed only while the rollout runs.
+        let mut rings = 0;
         loop {
             let rollout: Rollout = servers.leader.get_json(&path).await.unwrap();
-            if let [stage] = &rollout.subclusters[..]
-                && stage.state == RolloutStage::Done
-            {
-                assert_eq!(stage.rings.len(), 4, "{stage:?}");
+            let stage = &rollout.subclusters[0];
+            rings = rings.max(stage.rings.len());
+            if stage.state == RolloutStage::Done {
+                assert_eq!(rings, 4, "{stage:?}");
                 break;
             }
             assert!(begun.elapsed() < 2 * DEADLINE, "{rollout:?}");
