@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use agent_core::{Agent, Settings, Situation};
+use agent_core::{Agent, Probations, Settings, Situation};
 use agent_machine::systemd;
 use config_documents::schema::boot::Autoupdate;
 use ec_daemon::identity::ReloadingIdentity;
@@ -54,8 +54,10 @@ pub(super) struct EventLoop {
     pub(super) deadline: watch::Sender<Option<Instant>>,
     /// The services whose probes failed when the last attempt began.
     pub(super) failing: Vec<String>,
-    /// Those that had failed their probation then.
-    pub(super) broken: Vec<String>,
+    /// Those that were on probation then.
+    pub(super) probations: Probations,
+    /// A way back ends with a probation, and no further target may come. It can have the former value of a secret.
+    pub(super) awaits_probations: bool,
     /// When the services were last verified.
     pub(super) verified: Instant,
     pub(super) targets: follow::Targets,
@@ -285,8 +287,13 @@ impl EventLoop {
         let is_watched = self.targets.borrow().as_ref().is_some_and(|newest| newest.timers.hold_ms.is_some());
         let mut outbox = self.reporter.subscribe();
         let failing = self.failing.clone();
-        let broken = self.broken.clone();
-        let has_news = move |states: &States| states.broken() != broken || (is_watched && states.failing() != failing);
+        let known = self.probations.clone();
+        let awaits_probations = self.awaits_probations;
+        let has_news = move |states: &States| {
+            let probations = states.probation_failures();
+            let has_failed = probations.iter().any(|(name, why)| why.is_some() && known.get(name) != Some(why));
+            has_failed || (awaits_probations && probations != known) || (is_watched && states.failing() != failing)
+        };
         let health = async move { outbox.wait_for(|outbox| has_news(&outbox.states)).await.map(drop) };
         tokio::select! {
             // In this order: a stopping agent begins nothing new, and changed files count before the next
@@ -325,6 +332,8 @@ impl EventLoop {
         if let Some(machine) = &driver.effects.machine {
             machine.watcher.start_probations();
         }
+        let is_in_rings = self.targets.borrow().as_ref().is_some_and(|newest| newest.timers.in_rings);
+        self.awaits_probations = !is_in_rings && !driver.ledger().way_back.entries().is_empty();
         self.publish_deadline(driver);
         attempted
     }
@@ -332,7 +341,7 @@ impl EventLoop {
     fn note_health(&mut self) {
         let states = self.reporter.states();
         self.failing = states.failing();
-        self.broken = states.broken();
+        self.probations = states.probation_failures();
     }
 
     fn publish_deadline(&self, driver: &Driver) {

@@ -136,10 +136,6 @@ impl Tour {
 
     fn confirm_and_stop_several(&self) {
         self.run("begin_rollout_of_two");
-        self.open("configuration/default/edit/default/web/risky", "Message");
-        self.browser.tab_to("Text");
-        self.browser.press("more");
-        self.browser.wait_for("is not confirmed yet");
         self.open("rollouts", "This rollout brings");
         self.browser.wait_for("unless it is confirmed");
         self.choose("Stop and roll back…", "everything in this rollout");

@@ -221,7 +221,10 @@ services_of_one_unit_fail_together() {
   (cd ~/conf; eccfg commit --add-all -m Good)
   file site/conf BAD
   (cd ~/conf; eccfg commit --add-all -m Bad)
+  # Both commits reach the node in one update.
+  eventually "eccfg node list | grep '^n1 ' | has 'default $(revision | tr -d r),'"
   systemctl start eccfg-agent
+  eventually "eccfg node list | grep '^n1 ' | has 'agent failed'"
   fails eccfg wait > /root/verdict 2>&1
   fails grep 'repair' /root/verdict
   cat /etc/{base,site}/conf | xargs | has 'one one'
@@ -340,7 +343,8 @@ END
   file shop/conf two
   (cd ~/conf; eccfg commit -m Change)
   eventually 'has two < /etc/shop/conf'
-  eventually "eccfg rollout | has 'is done'"
+  eventually "eccfg rollout | has 'n2  healthy: restarted shop'"
+  eccfg rollout | fails grep Pinned
   has two < /etc/shop/conf
   state shop | has '<inactive'
 }
@@ -604,7 +608,9 @@ metapackage_stands_for_its_daemons() {
   commit
   test "$(systemctl show --property InvocationID fpm8)" != "$before"
 
-  # The node has never accepted what this revert takes back.
+  # The node has never accepted what this revert takes back. No pin takes it back before.
+  printf '[[ring]]\nmax_failed = 1\n' > ~/conf/.rollout.toml
+  commit
   app "'fpm=3', 'cache'" "check = ['false']"
   fails commit
   undo 2>&1 | has 'the newer version 3 of fpm stays'

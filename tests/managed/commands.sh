@@ -6,7 +6,7 @@ declare_commands() { put a/services.toml "$(service mail a)\n$(service web a)\n[
 # order SERVICE COMMAND VALUES [CALLER]: gives the agent of a an order that no server has checked. Both are JSON members.
 order() {
   local caller=${4:-'"groups":[],"controls_all":true,"controls":{}'}
-  ORDER="{\"service\":\"$1\",\"command\":\"$2\",\"values\":{$3},\"force\":false,\"caller\":{\"name\":\"olga\",$caller}}" \
+  ORDER="{\"service\":\"$1\",\"command\":\"$2\",\"values\":{$3},\"force\":false,\"hold\":false,\"caller\":{\"name\":\"olga\",$caller}}" \
     perl -MIO::Socket::UNIX -e '
       $socket = IO::Socket::UNIX->new("a/run/agent.sock") or die $!;
       print $socket q({"command":"run","args":{"order":"), $ENV{ORDER} =~ s/["\\]/\\$&/gr, qq("}}\n);

@@ -47,10 +47,12 @@ health = ['test', '!', '-e', '/run/ill']\nsettle = '0s'\ntimeout = '5s'"
 restart_ends_at_a_program_that_dies_soon() {
   mkdir -p /run/systemd/system/shop.service.d
   printf '[Service]\nRestart=no\nExecStart=\nExecStart=/bin/sh -c "sleep 2; exit 1"\n' > /run/systemd/system/shop.service.d/dies.conf
+  systemctl daemon-reload
   fails eccfg run shop restart --all > said
   has 'has failed after its reload' < said
   has 'eccfg run shop restart --node n2' < said
   rm -r /run/systemd/system/shop.service.d
+  systemctl daemon-reload
   on_n1 shop restart
 }
 

@@ -47,6 +47,12 @@ impl WayBack {
         &self.entries
     }
 
+    /// Returns the entries that the cluster may take back, or has taken back. The others only wait for a probe, and a revert that
+    /// cannot arrive leaves their updates in place.
+    pub(crate) fn revocable(&self) -> Vec<Entry> {
+        self.entries.iter().filter(|entry| entry.in_rings || !entry.unconfirmed.is_empty()).cloned().collect()
+    }
+
     pub fn numbers(&self) -> BTreeSet<u64> {
         self.entries.iter().map(|entry| entry.number).collect()
     }
@@ -169,6 +175,7 @@ impl WayBack {
     pub(crate) fn release(&mut self, goal: &Goal, timers: &Timers, probations: &Probations) {
         self.entries.retain(|entry| entry.is_provisional(goal, timers) || entry.is_on_probation(goal, probations));
         for entry in &mut self.entries {
+            entry.in_rings &= entry.is_provisional(goal, timers);
             entry.unconfirmed.retain(|deadline| timer(timers, &deadline.repo, deadline.revision).is_some());
         }
     }
@@ -322,6 +329,21 @@ mod tests {
         let entry = WayBack::default().offer(&whole(7), &whole(5), &forked(), &newest, now).unwrap();
         let failure = crate::Failure::default();
         assert_eq!(Return::new(entry, &whole(5), &Services::default(), failure, None, false).revisions(), whole(7));
+    }
+
+    #[test]
+    fn entry_outlasts_its_ring_only_for_a_probe() {
+        let now = now();
+        let in_ring =
+            Followed { timers: Timers { in_rings: true, ..Timers::default() }, ..unconfirmed(None, now.instant) };
+        let mut way_back = WayBack::default();
+        let offered = way_back.offer(&whole(4), &whole(5), &BTreeSet::new(), &in_ring, now).unwrap();
+        way_back.add(Entry { services: vec!["web".into()], worked: vec!["web".into()], ..offered });
+        assert_eq!(way_back.revocable().len(), 1);
+        way_back.release(&in_ring.goal(), &Timers::default(), &[("web".to_owned(), None)].into());
+        assert_eq!((way_back.entries().len(), way_back.revocable().len()), (1, 0));
+        way_back.release(&in_ring.goal(), &Timers::default(), &Probations::new());
+        assert_eq!(way_back.entries(), []);
     }
 
     #[test]

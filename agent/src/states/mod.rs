@@ -111,12 +111,6 @@ impl States {
         self.probations.iter().map(|(name, probation)| (name.clone(), probation.reported.failure.clone())).collect()
     }
 
-    /// Returns the names of the services that have failed their probation.
-    pub(crate) fn broken(&self) -> Vec<String> {
-        let decided = self.probations.iter().filter(|(_, probation)| !probation.is_undecided());
-        decided.map(|(name, _)| name.clone()).collect()
-    }
-
     /// Records the result of probes.
     pub(crate) fn set(&mut self, service: &str, found: ServiceState) {
         let Some(known) = self.services.get_mut(service) else { return };

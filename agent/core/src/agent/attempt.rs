@@ -137,7 +137,7 @@ impl<'a> Attempt<'a> {
 
     async fn fetch(&mut self, to: &Goal) -> Result<Reverted, Halt> {
         let cx = &mut self.cx;
-        let ways_back = cx.ledger.way_back.entries().to_vec();
+        let ways_back = cx.ledger.way_back.revocable();
         cx.make_durable_unless_returning()?;
         cx.fetch(&cx.ledger.accepted(), to, cx.ledger.record.applied_serial, &ways_back).await
     }

@@ -45,7 +45,7 @@ async fn search(cx: &mut Context<'_>, plans: &Plans, takeovers: &Takeovers) -> R
         takeovers: takeovers.clone(),
         // A repair says nothing about the target that waits.
         is_remembered: plans.course() == Course::Update,
-        // A refusal in a ring reverts the commit, and the operator decides afterwards.
+        // A refusal in a ring may pin the commit, and the operator decides afterwards.
         outlasts_target: plans.transition.in_rings,
     };
     let found = cx.find_own(search).await?;
