@@ -56,16 +56,13 @@ END
   put default/web/site.toml 'Announce the maintenance' <<<$'title = "eccluster"\nmessage = "Closed on Sunday"'
 }
 
-# The aborted commit is reverted. Three further ones share a rollout, of which one needs a confirmation.
+# The aborted commit is reverted. Two further ones share a rollout, of which one needs a confirmation.
 begin_rollout_of_two() {
   eccfg revert --commit "$(eccfg log --repo default --limit 1 | sed -n 's/^\(r[0-9]*\) .*/\1/p')" --repo default
   eccfg wait --all-rings
   put default/web/first 'Go first' <<<1
   eccfg wait --first-ring
-  eccfg rollout pause
   put default/web/risky 'Take a risk' -o confirm=1h <<<2
-  put default/web/plain 'Follow it' <<<3
-  eccfg rollout resume
 }
 
 # A line raises an alert, whose finding ends after some seconds. Two further lines get their client blocked.

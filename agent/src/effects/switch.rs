@@ -28,6 +28,8 @@ impl Effects {
             FileWork::Abandon => self.abandon().await,
             FileWork::Begin => {
                 self.underway.preview = None;
+                // Its journal may be kept for a way back that turns out to be needless.
+                self.kept = None;
                 self.with_installer(Installer::begin).await??;
             }
             FileWork::Exchange => {

@@ -95,11 +95,18 @@ fn is_recorded(facts: &Facts, kind: &'static Kind, subject: &str) -> bool {
 
 /// When the alarm's time will no longer include a moment in which lines could not be counted. `None` if it has none.
 fn gap_end_ms(facts: &Facts, counters: &Counters<'_>, series: &str, subject: &str) -> Option<u64> {
+    let alert = counters.keys().find_map(|node| facts.line_alerts.get(*node)?.get(series));
+    let within_ms = alert.map(|alert| alert.alarm.within.get().as_secs().saturating_mul(1000));
     if counters.values().all(|counter| counter.obstacle.is_none()) {
-        return facts.counting_gaps.get(subject).copied().filter(|end_ms| facts.clock_ms < *end_ms);
+        return earlier_gap_end_ms(*facts.counting_gaps.get(subject)?, facts.clock_ms, within_ms);
     }
-    let alert = counters.keys().find_map(|node| facts.line_alerts.get(*node)?.get(series))?;
-    Some(facts.clock_ms.saturating_add(alert.alarm.within.get().as_secs().saturating_mul(1000)))
+    Some(facts.clock_ms.saturating_add(within_ms?))
+}
+
+/// A commit may have shortened the alarm's time since the gap.
+fn earlier_gap_end_ms(end_ms: u64, clock_ms: u64, within_ms: Option<u64>) -> Option<u64> {
+    let latest_ms = clock_ms.saturating_add(within_ms.unwrap_or(u64::MAX));
+    (clock_ms < end_ms).then_some(end_ms.min(latest_ms))
 }
 
 /// By subcluster and series.
@@ -215,6 +222,13 @@ mod tests {
         };
         let counters = ["a", "b", "c"].into_iter().zip(nodes.iter().map(counter)).collect();
         verdict(&counters, history).map(|found| found.kind.code)
+    }
+
+    #[test]
+    fn gap_ends_with_a_shortened_alarm() {
+        assert_eq!(earlier_gap_end_ms(600_000, 5_000, Some(600_000)), Some(600_000));
+        assert_eq!(earlier_gap_end_ms(600_000, 5_000, Some(10_000)), Some(15_000));
+        assert_eq!(earlier_gap_end_ms(15_000, 15_000, Some(10_000)), None);
     }
 
     #[test]
