@@ -92,5 +92,6 @@ follow_remedy
 eccfg cluster new-epoch
 eventually has_rescued web pw
 has web/agent/rescued/pw@* last-Wy64gJr
+eccfg rollout resume
 eventually is_healthy web
-has web/app/pw last-Wy64gJr
+eventually has web/app/pw last-Wy64gJr
