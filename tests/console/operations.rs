@@ -140,7 +140,7 @@ impl Tour {
         self.browser.wait_for("unless it is confirmed");
         self.choose("Stop and roll back…", "everything in this rollout");
         self.browser.agree();
-        self.open("rollouts", "web and working copy stay at");
+        self.open("rollouts", "It holds back");
         self.check();
         self.choose("Retry…", "aborted by admin");
         self.browser.agree();
