@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 pub(super) use self::conclusion::{Origin, conclude, conclude_for};
 use self::following::unanswered;
-pub(super) use self::following::{PATIENCE, Until, Waiting, until_all_done, until_done, until_live};
+pub(super) use self::following::{PATIENCE, Until, Waiting, follow_together, until_all_done, until_done, until_live};
 use self::underway::Underway;
 use crate::client::{ConfigClient, Extent};
 use crate::connect::Access;

@@ -195,8 +195,11 @@ async fn deploy(
     let revision = RevisionSpec::Number(answer.revision);
     let extent = Extent { whole: true, absence: args.allow_absent, subcluster: None };
     let until = Until { wants_confirmation: args.confirm.is_some(), ..Until::new(args.timeout, extent) };
-    let stopped_again = if args.retry { retry(client, repo, until, cx).await } else { Ok(Vec::new()) };
-    let rollout = wait::until_done(client, repo, &revision, until, cx).await;
+    let retried = if args.retry { retry(client, repo, until, cx).await } else { Ok(Vec::new()) };
+    let (mut rollouts, rollout) = match retried {
+        Ok(stopped_again) => (stopped_again, wait::until_done(client, repo, &revision, until, cx).await),
+        Err(error) => (Vec::new(), Err(error)),
+    };
     let status = settled_status(client, repo).await;
     let absent = match &status {
         Ok(status) if args.allow_absent => status.absent_nodes.clone(),
@@ -215,7 +218,6 @@ async fn deploy(
             edited: status.as_ref().map(|status| status.edited.clone()).unwrap_or_default(),
         })?;
     }
-    let mut rollouts = stopped_again?;
     rollouts.retain(|stopped| stopped.repo != repo || stopped.revision != answer.revision);
     rollouts.extend(without_absent(args, rollout?, &absent, cx));
     wait::conclude_for(Origin::Source, &rollouts, until, cx)?;
@@ -243,14 +245,8 @@ async fn retry(
         Err(error) if error.status() == Some(409) => return Ok(Vec::new()),
         answer => answer?,
     };
-    let mut stopped = Vec::new();
-    for (repo, revisions) in &retried.revisions {
-        let Some(newest) = revisions.iter().max() else { continue };
-        let rollout = wait::until_done(client, repo, &RevisionSpec::Number(*newest), until, cx).await?;
-        if rollout.subclusters.iter().any(|stage| stage.stop.is_some()) {
-            stopped.push(rollout);
-        }
-    }
+    let mut stopped = wait::follow_together(client, &retried.revisions, until, cx).await?;
+    stopped.retain(|rollout| rollout.subclusters.iter().any(|stage| stage.stop.is_some()));
     Ok(stopped)
 }
 

@@ -91,6 +91,17 @@ pub(crate) async fn until_live(
     until: Until<'_>,
     cx: &mut Context<'_>,
 ) -> Result<(), CommandError> {
+    let rollouts = follow_together(client, revisions, until, cx).await?;
+    conclude(rollouts, until, cx)
+}
+
+/// Returns the result of the newest of some revisions in each repository, and of the others that have stopped.
+pub(crate) async fn follow_together(
+    client: &ConfigClient,
+    revisions: &BTreeMap<String, Vec<u64>>,
+    until: Until<'_>,
+    cx: &mut Context<'_>,
+) -> Result<Vec<Rollout>, CommandError> {
     let mut rollouts = Vec::new();
     for (repo, all) in revisions {
         let Some(newest) = all.iter().max() else { continue };
@@ -103,7 +114,7 @@ pub(crate) async fn until_live(
             }
         }
     }
-    conclude(rollouts, until, cx)
+    Ok(rollouts)
 }
 
 /// Follows one revision after the other. `rollouts` has what is known, also after an error.
