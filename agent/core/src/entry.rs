@@ -113,8 +113,8 @@ impl Entry {
     }
 
     /// Whether the node may still take it back, because the `health` of a service has not passed since.
-    pub(crate) fn is_on_probation(&self, goal: &Goal, probations: &Probations) -> bool {
-        self.to == goal.repos && self.worked.iter().any(|name| probations.contains_key(name))
+    pub(crate) fn is_on_probation(&self, probations: &Probations) -> bool {
+        self.worked.iter().any(|name| probations.contains_key(name))
     }
 
     /// Returns the services that it has moved forward, and that have failed their probation, each with the reason. One that a pin

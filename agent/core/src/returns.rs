@@ -7,6 +7,7 @@
 //! newest or has changed what services or daemons read there. After a failure during a hold, only the failed service and its
 //! ties go back, if the servers have said what those are.
 
+use config_documents::schema::logins::has_lists;
 use ec_wire::FailureCause;
 use ec_wire::changes::WORKING_COPY;
 use ec_wire::report::HeldService;
@@ -161,6 +162,21 @@ pub(crate) fn without_pinned(entry: &Entry, accepted: &NodeRevisions, goal: &Goa
         revisions.held.insert(WORKING_COPY.to_owned(), tree);
     }
     Some(Split { revisions, has_gain: false, held_commits: Vec::new() })
+}
+
+/// Returns the accepted plan without an update that later ones have followed, and in which a service has failed. The services that
+/// those have changed stay. So do the lists of people, because the failure of another service gives no access back.
+pub(crate) fn without_earlier(entry: &Entry, failed: &str, accepted: &NodeRevisions, plan: &Services) -> Split {
+    let has_people = |name: &str| plan.get(name).is_some_and(|service| has_lists(&service.declaration));
+    let mut returning = entry.clone();
+    returning.services.retain(|name| name == failed || (entry.worked.contains(name) && !has_people(name)));
+    let reads_tree = plan.get(failed).is_some_and(|service| !service.paths.is_empty());
+    let revisions = if reads_tree && entry.needs_tree && is_earlier(entry.before().tree(), accepted.tree()) {
+        without_update_and_tree(accepted, &returning, plan)
+    } else {
+        without_update(accepted, &returning)
+    };
+    Split { revisions, has_gain: false, held_commits: Vec::new() }
 }
 
 /// False for a first installation.

@@ -173,7 +173,15 @@ impl WayBack {
 
     /// Drops what has become final, or was reverted, now that the node has tried this target.
     pub(crate) fn release(&mut self, goal: &Goal, timers: &Timers, probations: &Probations) {
-        self.entries.retain(|entry| entry.is_provisional(goal, timers) || entry.is_on_probation(goal, probations));
+        // A later change of a service has a probation of its own.
+        let mut changed_later = Vec::new();
+        for entry in self.entries.iter_mut().rev() {
+            if !entry.is_provisional(goal, timers) {
+                entry.worked.retain(|name| !changed_later.contains(name));
+            }
+            changed_later.extend(entry.services.iter().cloned());
+        }
+        self.entries.retain(|entry| entry.is_provisional(goal, timers) || entry.is_on_probation(probations));
         for entry in &mut self.entries {
             entry.in_rings &= entry.is_provisional(goal, timers);
             entry.unconfirmed.retain(|deadline| timer(timers, &deadline.repo, deadline.revision).is_some());

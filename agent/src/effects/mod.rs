@@ -97,8 +97,6 @@ pub(crate) struct Effects {
     reached: Option<Reached>,
     /// The value that the servers have refused last.
     refused_secret: Option<SecretFetch>,
-    /// The ways back whose journals were last kept.
-    kept: Option<BTreeSet<u64>>,
     /// The revisions whose daemons were started.
     daemons_at: Heads,
 }
@@ -161,7 +159,6 @@ impl Effects {
             reloaded: BTreeMap::new(),
             reached: None,
             refused_secret: None,
-            kept: None,
             daemons_at: Heads::new(),
         }
     }

@@ -16,6 +16,7 @@ use agent_core::{Halt, MachinePath, Service};
 use agent_machine::systemd::{self, states};
 use agent_machine::transcript::Transcript;
 use agent_recipes::is_restartable;
+use config_documents::schema::rollout_policy::DEFAULT_HOLD;
 use config_plan::reload::UnitReload;
 use ec_wire::error::Failure;
 use ec_wire::name_lists::with_commas;
@@ -30,8 +31,6 @@ use super::{Effects, units};
 
 /// Edited files that a refusal names.
 const NAMED_EDITS: usize = 5;
-/// How long the service has to run on the first of several nodes, as in the first ring of a rollout.
-const HOLD: Duration = Duration::from_secs(10);
 
 struct Restart<'a> {
     effects: &'a mut Effects,
@@ -55,7 +54,7 @@ impl Driver {
         let repos = self.ledger().accepted().of(&service.name).clone();
         let target = Target { serial: self.ledger().record.applied_serial, repos, ..Target::default() };
         // The hold has to fit into the timeout of `verify`, together with the start.
-        let hold = if order.hold { HOLD.min(service.timeout / 2) } else { Duration::ZERO };
+        let hold = if order.hold { DEFAULT_HOLD.get().min(service.timeout / 2) } else { Duration::ZERO };
         let settle = service.settle.max(hold);
         let mut restart =
             Restart { effects: &mut self.effects, service, target, is_forced: order.force, settle, transcript };

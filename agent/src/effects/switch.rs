@@ -28,8 +28,6 @@ impl Effects {
             FileWork::Abandon => self.abandon().await,
             FileWork::Begin => {
                 self.underway.preview = None;
-                // Its journal may be kept for a way back that turns out to be needless.
-                self.kept = None;
                 self.with_installer(Installer::begin).await??;
             }
             FileWork::Exchange => {
@@ -48,9 +46,7 @@ impl Effects {
             FileWork::Forget(share) => self.with_installer(move |installer| installer.forget(&share)).await??,
             FileWork::Complete => self.with_installer(Installer::complete).await??,
             FileWork::KeepJournals(numbers) => {
-                if self.kept.replace(numbers.clone()).as_ref() != Some(&numbers) {
-                    self.with_installer(move |installer| installer.keep_only(&numbers)).await?;
-                }
+                self.with_installer(move |installer| installer.keep_only(&numbers)).await?;
             }
             FileWork::ProtectEdits => self.with_installer(Installer::forget_discarded).await?,
             FileWork::RemoveUnusedSecrets => self.with_installer(Installer::remove_unused_secrets).await??,

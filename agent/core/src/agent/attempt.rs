@@ -10,11 +10,9 @@
 //! It makes no difference what has moved the working copy. A revision that was pulled or committed on this node goes
 //! through the same services, because the agent compares with the plan that it has accepted.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use config_documents::schema::logins::has_lists;
-use std::collections::BTreeSet;
-
 use ec_wire::changes::WORKING_COPY;
 use ec_wire::{FailureCause, ReportState, StepReport};
 
@@ -25,7 +23,7 @@ use crate::halt::unless_halted;
 use crate::machine::Context;
 use crate::pursuit::{Next, Pursuit};
 use crate::refusal::{blame, failed_step};
-use crate::returns::{Return, without_pinned};
+use crate::returns::{Return, without_earlier, without_pinned};
 use crate::ties::Split;
 use crate::{Entry, Failure, Followed, Goal, Halt, Pins, Refusal, Reverted, Setback, Situation, steps};
 
@@ -176,8 +174,11 @@ impl<'a> Attempt<'a> {
         let Some(newest) = self.situation.newest.clone() else { return Ok(Turn::NothingDue) };
         let goal = newest.goal();
         let accepted = self.cx.ledger.accepted();
-        let is_its = |entry: &&Entry| entry.to == goal.repos && entry.to == accepted.revisions;
-        let entries: Vec<Entry> = self.cx.ledger.way_back.entries().iter().filter(is_its).cloned().collect();
+        if accepted.revisions != goal.repos {
+            return Ok(Turn::NothingDue);
+        }
+        let all = self.cx.ledger.way_back.entries().iter().cloned();
+        let (entries, earlier): (Vec<Entry>, Vec<Entry>) = all.partition(|entry| entry.to == goal.repos);
         for entry in entries.iter().rev() {
             let is_holding = entry.in_rings && newest.timers.hold_ms.is_some();
             let mut failing =
@@ -188,6 +189,15 @@ impl<'a> Attempt<'a> {
             let first = if entry.after().is_interim() { entries.last().unwrap_or(entry) } else { entry };
             self.fail_accepted(first.clone(), goal, failed_health(service, reason));
             return Ok(Turn::Acted);
+        }
+        // Commits to other services may have arrived before a failure was certain.
+        for entry in earlier.iter().rev().filter(|entry| entry.unconfirmed.is_empty()) {
+            let mut failing = entry.failed_probations(&self.cx.seen.probations);
+            failing.retain(|name, _| !goal.pins.contains_key(name) && !accepted.held.contains_key(name));
+            if let Some((service, reason)) = entry.broken_service(&failing) {
+                self.fail_accepted(entry.clone(), goal, failed_health(service, reason));
+                return Ok(Turn::Acted);
+            }
         }
         match entries.iter().rfind(|entry| entry.in_rings) {
             Some(entry) if is_verify_due => self.verify_again(entry, goal).await,
@@ -230,7 +240,13 @@ impl<'a> Attempt<'a> {
         self.cx.memory.failed_plans.remember(&refusal, &changed, &self.cx.ledger.accepted());
         // If the rollout goes on without this node, its other services get their changes again.
         self.agenda.pursuit = Some(Pursuit::after_rejection(goal.clone(), refusal, &self.cx.seen));
-        match entry.without(&failure, &self.cx.ledger.accepted()) {
+        let accepted = self.cx.ledger.accepted();
+        if entry.to != accepted.revisions {
+            let failed = failure.cause().service.unwrap_or_default();
+            let rest = without_earlier(&entry, &failed, &accepted, &self.cx.memory.plan);
+            return self.begin_partial_return(entry, &rest, failure, goal);
+        }
+        match entry.without(&failure, &accepted) {
             Some(mut rest) => {
                 // The failure of another service gives no access back.
                 for service in changed.iter().filter(|service| has_lists(&service.declaration)) {

@@ -220,6 +220,12 @@ impl World {
             timers.hold_ms = Some(1);
         }
         self.deliver(timers, 1)?;
+        if promise == Promise::Probation && self.random.bool() {
+            let other = if service == "c" { "b" } else { "c" };
+            let file = Some(Text { id: revision + 1, flaw: None });
+            self.record(&[(other, Part { file, ..self.newest_part(other) })], None);
+            self.deliver(Timers::default(), 1)?;
+        }
 
         if self.machine.unit(service).loaded == text {
             self.story.push(format!("the node has to take r{revision} back: {promise:?}"));

@@ -18,6 +18,8 @@ pub const FILE: &str = ".rollout.toml";
 
 /// A node that takes longer counts as failed.
 pub const DEFAULT_TIMEOUT: HumanDuration = HumanDuration::from_secs(600);
+/// How long a restarted service has to run on the first of several nodes. That finds a program that ends soon after its start.
+pub const DEFAULT_HOLD: HumanDuration = HumanDuration::from_secs(10);
 /// Each ring is part of every record of a rollout.
 const MAX_RINGS: usize = 100;
 

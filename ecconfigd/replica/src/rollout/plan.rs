@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use config_documents::schema::rollout_policy::{self, DEFAULT_TIMEOUT, RolloutPolicy};
+use config_documents::schema::rollout_policy::{self, DEFAULT_HOLD, DEFAULT_TIMEOUT, RolloutPolicy};
 use sha2::{Digest as _, Sha256};
 
 use crate::entry::{NodeName, Ring, Rollout};
@@ -10,8 +10,6 @@ use crate::revisions::trees::Traits;
 
 /// The ring for nodes that the policy does not mention.
 const OTHERS: &str = "others";
-/// Finds a program that ends soon after its restart.
-const DEFAULT_HOLD_MS: u64 = 10_000;
 
 /// Distributes the affected nodes of a rollout. Rings may be empty, because the first may still borrow nodes.
 ///
@@ -28,7 +26,7 @@ pub(super) fn rings(
     let mut rings = match policy {
         Some(policy) => of_policy(policy, nodes),
         None => vec![
-            Ring { hold_ms: DEFAULT_HOLD_MS, ..default_ring("first", BTreeSet::new()) },
+            Ring { hold_ms: DEFAULT_HOLD.as_millis(), ..default_ring("first", BTreeSet::new()) },
             default_ring("rest", affected.clone()),
         ],
     };
