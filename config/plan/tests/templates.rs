@@ -244,3 +244,25 @@ fn dense_documents_are_refused_with_the_limit() {
         assert!(report.contains(limit), "{report}");
     }
 }
+
+#[test]
+fn only_equal_plans_leave_a_subcluster_unaffected() {
+    let mut fleet = Fleet::new(&[("default/nginx/a.conf.j2", "port {{ vars.port }}")]);
+    let reader = DeclaredService { name: "app".into(), paths: vec!["app.txt".into()], ..DeclaredService::default() };
+    std::sync::Arc::make_mut(&mut fleet.nodes[1].declarations).services.push(reader);
+    for (path, text, is_unaffected) in [
+        ("README", "text", true),
+        ("default/unused/file", "text", true),
+        ("default/vars.toml", "port = 25\nunused = 1\n", true),
+        ("default/vars.toml", "port = 26\n", false),
+        ("n2/nginx/b.conf", "text", false),
+        ("app.txt", "text", false),
+        ("n3/cidr/never.txt", "192.0.2.1\n", false),
+    ] {
+        let report = fleet.check(&[(path, text)], None, Duration::from_secs(60));
+        assert_eq!(report.mistakes, [], "{path}");
+        assert_eq!(report.unaffected.contains("default"), is_unaffected, "{path}");
+    }
+    let without_time = fleet.check(&[("default/vars.toml", "port = 25\nunused = 1\n")], None, Duration::ZERO);
+    assert!(without_time.unaffected.is_empty());
+}

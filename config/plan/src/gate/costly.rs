@@ -150,7 +150,12 @@ fn run_in_worker(
             let answer: Answer = serde_json::from_str(&answer).map_err(|error| FilesError::new(path, error))?;
             collector.is_over_limit |= answer.is_over_limit;
             collector.with_private_keys.extend(answer.with_private_keys);
-            collector.add_report(Report { mistakes: answer.mistakes, more: answer.more, notes: answer.notes });
+            collector.add_report(Report {
+                mistakes: answer.mistakes,
+                more: answer.more,
+                notes: answer.notes,
+                ..Report::default()
+            });
         }
         Some(Err(JobError::Failed(error))) => return Err(error),
         Some(Err(JobError::Exceeded(mistake))) => return Ok(Outcome::Exceeded(mistake)),
@@ -177,7 +182,7 @@ pub(crate) fn perform_job(files: &dyn Files, request: &str) -> Result<String, Fi
     job.stage.run(&proposal, &mut collector)?;
     let is_over_limit = collector.is_over_limit;
     let with_private_keys = std::mem::take(&mut collector.with_private_keys);
-    let Report { mistakes, more, notes } = collector.report();
+    let Report { mistakes, more, notes, .. } = collector.report();
     Ok(serde_json::to_string(&Answer { mistakes, more, notes, is_over_limit, with_private_keys })
         .expect("mistakes are JSON"))
 }

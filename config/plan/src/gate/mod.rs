@@ -157,6 +157,8 @@ pub struct Report {
     pub more: usize,
     /// What is accepted and probably a mistake; sorted, at most [`MAX_NOTES`].
     pub notes: Vec<Mistake>,
+    /// The subclusters in which the change is known to leave the plans of all nodes as they are.
+    pub unaffected: BTreeSet<String>,
 }
 
 impl Report {
@@ -239,7 +241,7 @@ fn check_with_history(
     if collector.is_empty() {
         // Templates of invalid documents would only repeat their mistakes.
         let mut withheld = Collector::default();
-        plans::check(proposal, context, if may_quote { &mut collector } else { &mut withheld })?;
+        collector.unaffected = plans::check(proposal, context, if may_quote { &mut collector } else { &mut withheld })?;
         if !withheld.is_empty() {
             collector.add(Mistake::whole("", "a template with hidden inputs cannot be rendered"));
         }
@@ -289,6 +291,7 @@ struct Collector {
     is_over_limit: bool,
     /// The changed files with private keys, by repository and path. A worker cannot judge them: it lacks the history.
     with_private_keys: Vec<(String, String)>,
+    unaffected: BTreeSet<String>,
 }
 
 #[derive(Default)]
@@ -367,6 +370,7 @@ impl Collector {
         let with_nodes =
             |(mistake, nodes): (Mistake, Nodes)| Mistake { node: nodes.first, more_nodes: nodes.more, ..mistake };
         let mistakes: Vec<Mistake> = self.mistakes.into_iter().take(MAX_MISTAKES).map(with_nodes).collect();
-        Report { more: total - mistakes.len(), mistakes, notes: self.notes.into_iter().collect() }
+        let notes = self.notes.into_iter().collect();
+        Report { more: total - mistakes.len(), mistakes, notes, unaffected: self.unaffected }
     }
 }

@@ -17,33 +17,36 @@ use super::essential;
 use super::nodes::in_repo;
 use super::rendered::RenderedSyntax;
 use super::{Collector, Context, Files, FilesError, GLOBAL, Mistake, Proposal, ProposedRepo};
-use crate::change::{first_changed, may_redeclare};
+use crate::change::{changed_names, first_changed, may_redeclare};
 use crate::error::unless_mistake;
 use crate::listing::Listings;
 use crate::tree::below;
 use crate::{Change, Comparison, FileDiff, Names, NodeSpec, PlanDiff, PlanError, PlannedFile, Service, Usage};
 
+/// Returns the subclusters in which it has found that no plan differs.
 pub(super) fn check(
     proposal: &Proposal<'_>,
     context: Context<'_>,
     collector: &mut Collector,
-) -> Result<(), FilesError> {
+) -> Result<BTreeSet<String>, FilesError> {
     let Context { nodes, limits, former_trees, claims_revert, .. } = context;
     let budget = Budget { begun: Instant::now(), time: limits.render_time };
     let nothing = MemoryFiles::default();
     let no_global = ProposedRepo { files: &nothing, before: None, changes: Vec::new() };
     let global = proposal.repos.get(GLOBAL).unwrap_or(&no_global);
+    let mut unaffected = BTreeSet::new();
     for (subcluster, own) in proposal.repos.iter().filter(|(repo, _)| *repo != GLOBAL) {
         let changed = changed_paths(own, Some(global));
+        if changed.is_empty() {
+            continue;
+        }
         let meanwhile = proposal.meanwhile.as_ref().map(|paths| in_working_copy(subcluster, paths));
-        if !may_affect_plans(&changed) || meanwhile.as_ref().is_some_and(|paths| !may_affect_plans(paths)) {
+        if meanwhile.as_ref().is_some_and(|paths| !may_affect_plans(paths)) {
             continue;
         }
-        let has_services = |node: &&NodeSpec| node.subcluster == *subcluster && !node.declarations.is_empty();
-        let nodes: Vec<NodeSpec> = nodes.iter().filter(has_services).cloned().collect();
-        if nodes.is_empty() {
-            continue;
-        }
+        let members = nodes.iter().filter(|node| node.subcluster == *subcluster).cloned();
+        let needs_check = may_affect_plans(&changed);
+        let (nodes, others): (Vec<_>, Vec<_>) = members.partition(|node| needs_check && !node.declarations.is_empty());
         let after = Mounted { subcluster: own.files, global: global.files };
         let former_own = with_former_tree(own, former_trees.get(subcluster).copied());
         let former_global = with_former_tree(global, former_trees.get(GLOBAL).copied());
@@ -63,11 +66,17 @@ pub(super) fn check(
             new: BTreeMap::new(),
             old: BTreeMap::new(),
             unchecked: BTreeMap::new(),
+            may_differ: false,
         };
         checker.check(&change)?;
+        // Daemons have documents without any service, and `paths` may name a file at the root.
+        let is_unaffected = |node: &NodeSpec| change.services_on(node).is_ok_and(|services| services.is_empty());
+        if !checker.may_differ && checker.unchecked.is_empty() && others.iter().all(is_unaffected) {
+            unaffected.insert(subcluster.clone());
+        }
         checker.report(collector);
     }
-    Ok(())
+    Ok(unaffected)
 }
 
 /// Whether a change has made a mistake. `known` is what was wrong with the same file or service before. A mistake in
@@ -166,6 +175,8 @@ struct Checker<'a> {
     old: BTreeMap<Mistake, BTreeSet<&'a str>>,
     /// The nodes for which the time has run out, each with a path that was not checked.
     unchecked: BTreeMap<&'a str, String>,
+    /// The plan of a node differs, or cannot be made.
+    may_differ: bool,
 }
 
 impl<'a> Checker<'a> {
@@ -195,6 +206,7 @@ impl<'a> Checker<'a> {
     fn check_lists(&mut self, change: &Change<'a>, spec: &'a NodeSpec) -> Result<Vec<Template<'a>>, FilesError> {
         let mut templates = Vec::new();
         let diff = change.diff_or_whole(spec)?;
+        self.may_differ = self.may_differ || !changed_names(&diff, self.comparison.changed, |_| false).is_empty();
         // `services.rs` has checked a document without variables.
         let variable_inputs = &diff.after.variable_inputs;
         if let Some(error) = diff.after.mistake.as_ref().filter(|_| !variable_inputs.is_empty()) {

@@ -58,7 +58,7 @@ pub fn check_tree(tree: &Tree<'_>, context: Context<'_>) -> Result<Report, Files
         mistakes.sort();
         mistakes
     };
-    Ok(Report { mistakes: from_root(report.mistakes), more: report.more, notes: from_root(report.notes) })
+    Ok(Report { mistakes: from_root(report.mistakes), notes: from_root(report.notes), ..report })
 }
 
 /// Parses every template of a working copy, whether or not a node installs it. Returns the mistakes in their syntax.

@@ -386,6 +386,7 @@ impl BatchBuilder {
         is_copy: bool,
         former: Option<&Arc<Verdict>>,
     ) -> Result<Option<Vec<Mistake>>> {
+        self.verdict = None;
         if candidates.values().all(|candidate| candidate.changes.is_empty()) {
             return Ok(Some(Vec::new()));
         }
@@ -456,7 +457,7 @@ impl BatchBuilder {
         candidates: BTreeMap<RepoName, Candidate>,
     ) -> Decision<CommitAnswer> {
         let moved = candidates.iter().map(|(name, candidate)| (name.clone(), candidate.head)).collect();
-        let skips = self.skip_rings(author, &self.trees_with(&candidates, false), &moved);
+        let skips = self.skip_rings(author, &self.trees_with(&candidates, false), &moved, self.verdict.as_deref());
         let mut updates = Vec::new();
         let mut vettings = Vec::new();
         let mut unchanged = BTreeMap::new();

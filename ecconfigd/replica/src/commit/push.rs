@@ -385,7 +385,7 @@ impl BatchBuilder {
         if verdict.refusal().is_none() {
             let revision = self.view.head(&request.repo).map_or(0, |head| head.revision) + 1;
             let moved = [(request.repo.clone(), Head { revision, commit: update.new })].into();
-            let skips = self.skip_rings(&request.author, &proposed, &moved);
+            let skips = self.skip_rings(&request.author, &proposed, &moved, Some(&verdict));
             self.after_push.extend(skips);
         }
         let verdict = self.verdict.insert(verdict);

@@ -74,6 +74,11 @@ impl Verdict {
         self.report.as_ref().map_or(&[], |report| &report.notes)
     }
 
+    /// Whether the gate has found that no node of a subcluster gets another plan.
+    pub(super) fn leaves_plans_of(&self, subcluster: &RepoName) -> bool {
+        self.report.as_ref().is_some_and(|report| report.unaffected.contains(subcluster.as_str()))
+    }
+
     /// Whether the gate is certainly not asked in the queue.
     pub(super) fn spares_queue(&self) -> bool {
         self.report.is_some() && self.attempts < MAX_ATTEMPTS

@@ -7,10 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use config_documents::schema::rollout_policy;
 use config_documents::{Files, Mounted};
-use config_plan::Change;
 
 use super::build::BatchBuilder;
 use super::gate_check::Proposed;
+use super::verdict::Verdict;
 use crate::entry::{Author, Heads, Op, RepoName, versions};
 use crate::revisions::trees::members_between;
 use crate::tree_files::{LazyFiles, TreeFiles, in_working_copy};
@@ -20,7 +20,13 @@ type Trees<'a> = BTreeMap<RepoName, Proposed<'a>>;
 
 impl BatchBuilder {
     /// Returns the operations that follow a commit which has not been accepted yet. `moved` are its revisions.
-    pub(super) fn skip_rings(&self, author: &Author, trees: &Trees<'_>, moved: &Heads) -> Vec<Op> {
+    pub(super) fn skip_rings(
+        &self,
+        author: &Author,
+        trees: &Trees<'_>,
+        moved: &Heads,
+        verdict: Option<&Verdict>,
+    ) -> Vec<Op> {
         let mut ops = Vec::new();
         if self.is_beside_queue {
             return ops;
@@ -33,7 +39,8 @@ impl BatchBuilder {
                 *head = self.pending.get(repo).map_or(*head, |pending| pending.head);
                 to.insert(repo.clone(), *moved.get(repo).unwrap_or(head));
             }
-            if from != to && (is_own || self.changes_nothing(subcluster, trees)) {
+            let leaves_plans = verdict.is_some_and(|verdict| verdict.leaves_plans_of(subcluster));
+            if from != to && (is_own || (leaves_plans && self.has_only_plans(subcluster, trees))) {
                 ops.push(Op::SkipRings { subcluster: subcluster.clone(), from, to });
             }
         }
@@ -45,7 +52,8 @@ impl BatchBuilder {
         self.view.version >= versions::PINS && is_stable && self.view.rollouts[subcluster].is_quiet()
     }
 
-    fn changes_nothing(&self, subcluster: &RepoName, trees: &Trees<'_>) -> bool {
+    /// Whether a request can change subjects only through their plans.
+    fn has_only_plans(&self, subcluster: &RepoName, trees: &Trees<'_>) -> bool {
         let global = RepoName::global();
         if !self.view.repos.contains_key(&global) {
             return false;
@@ -64,10 +72,7 @@ impl BatchBuilder {
             let changes = trees.get(repo).into_iter().flat_map(|tree| tree.changes);
             paths.extend(changes.map(|change| in_working_copy(repo, &change.path)));
         }
-        let Ok(change) = Change::new(&before, &after, &paths) else { return false };
-        let mut nodes = self.view.nodes.values().filter(|node| node.subcluster == *subcluster);
-        nodes.all(|node| change.services_on(&self.view.spec(node)).is_ok_and(|services| services.is_empty()))
-            && members_between(&self.view, subcluster, &before, &after, &paths).is_empty()
+        members_between(&self.view, subcluster, &before, &after, &paths).is_empty()
     }
 
     /// Returns the files of a repository before and after the request.
