@@ -73,21 +73,23 @@ pub(crate) fn is_revert_of(state: &State, view: &View, repo: &RepoName, undone: 
     Ok(true)
 }
 
-/// Returns the revisions of a range that later ones of users undo, wholly or in part, each with a sentence. Blocks.
+/// Returns the revisions of a range that users undo after the revision `known`, wholly or in part, each with a sentence. Blocks.
 pub(crate) fn undone_later(
     state: &State,
     view: &View,
     repo: &RepoName,
     (after, upto): (u64, u64),
+    known: u64,
 ) -> Result<Vec<(u64, String)>> {
     let mut found = Vec::new();
     let newest = view.head(repo).map_or(0, |head| head.revision);
-    if after >= upto || newest <= upto {
+    let known = known.max(upto);
+    if after >= upto || newest <= known {
         return Ok(found);
     }
-    let records = state.revisions(repo, after + 1, newest).map_err(Error::internal)?;
-    let (brought, waiting): (Vec<_>, Vec<_>) = records.iter().partition(|record| record.revision <= upto);
-    for record in waiting.into_iter().filter(|record| !is_by_cluster(view, record)) {
+    let brought = state.revisions(repo, after + 1, upto)?;
+    let waiting = state.revisions(repo, known + 1, newest)?;
+    for record in waiting.iter().filter(|record| !is_by_cluster(view, record)) {
         if !brought.iter().any(|earlier| share_a_path(earlier, record)) {
             continue;
         }

@@ -8,7 +8,7 @@ use super::observation::{Observations, Observed};
 use super::proof;
 use super::subcluster::{Subcluster, revision_in};
 use crate::entry::{
-    ActorRecord, AuditEvent, AuditOutcome, Author, Cause, Heads, NodeName, Op, RepoName, Revisions, RolloutsRecord,
+    ActorRecord, AuditEvent, AuditOutcome, Author, Cause, NodeName, Op, RepoName, Revisions, Rollout, RolloutsRecord,
     Stop, names_of,
 };
 use crate::error::Result;
@@ -230,13 +230,13 @@ impl Subcluster<'_> {
         if may_restart && !is_postponed {
             let subjects = rollout.subjects();
             let is_aborted = |revisions| self.record.withholds(revisions);
-            let queued = self.changes(&rollout.to, &heads)?;
+            let queued = self.changes(&rollout.compared, &heads)?;
             if queued.iter().any(|change| change.subjects.intersects(&subjects) && !is_aborted(&change.revisions)) {
                 let policy = policy_at(self.view, self.name, &self.stable)?;
                 return self.begin_if_known(policy.as_ref(), observed, &Outages::new(), may_keep);
             }
         }
-        if let Some(stop) = self.stop_for_revert(&rollout.revisions(), &rollout.to)? {
+        if let Some(stop) = self.stop_for_revert(rollout)? {
             return self.pin_revisions(stop);
         }
         if !is_postponed && let Some(rollout) = &mut self.record.running {
@@ -245,10 +245,13 @@ impl Subcluster<'_> {
         Ok(())
     }
 
-    fn stop_for_revert(&self, running: &Revisions, to: &Heads) -> Result<Option<Stop>> {
-        for (repo, head) in to {
+    fn stop_for_revert(&self, rollout: &Rollout) -> Result<Option<Stop>> {
+        let running = rollout.revisions();
+        for (repo, head) in &rollout.to {
             let range = (revision_in(&self.stable, repo), head.revision);
-            for (revision, why) in undone_later(self.state, self.view, repo, range)? {
+            for (revision, why) in
+                undone_later(self.state, self.view, repo, range, revision_in(&rollout.compared, repo))?
+            {
                 let undone = (repo.clone(), revision);
                 if running.contains(&undone) {
                     return Ok(Some(Stop::new(Cause::Reverted { why }, Revisions::from([undone]))));
