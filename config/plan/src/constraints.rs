@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use config_documents::FilesError;
 use config_documents::schema::databases::role_of_password;
-use config_documents::schema::logins::{self, People};
+use config_documents::schema::logins::{self, People, Rights};
 use config_documents::schema::migration::Migration;
 
 use crate::{Change, FileDiff, NodeSpec, PlannedFile, ServiceDiff, ServicePlan};
@@ -33,15 +33,15 @@ impl Change<'_> {
         Ok(constraints)
     }
 
-    /// Whether someone loses access to a node by the change of this service.
-    pub fn takes_access_away(&self, spec: &NodeSpec, service: &str) -> Result<bool, FilesError> {
+    /// Returns the rights on a node that people lose by the change of this service.
+    pub fn lost_rights(&self, spec: &NodeSpec, service: &str) -> Result<Rights, FilesError> {
         let diff = self.diff_or_whole(spec)?;
         let services = diff.services();
         let named = services.iter().filter(|one| one.service().name() == service && one.after.is_some());
         let files: Vec<FileDiff<'_>> = named.flat_map(ServiceDiff::files).collect();
         let before = people(files.iter().filter_map(|file| file.before.as_deref()));
         let after = people(files.iter().filter_map(|file| file.after.as_deref()));
-        Ok(before.zip(after).is_some_and(|(before, after)| logins::takes_access_away(&before, &after)))
+        Ok(before.zip(after).map(|(before, after)| logins::lost_rights(&before, &after)).unwrap_or_default())
     }
 }
 

@@ -30,24 +30,48 @@ impl Person {
         self.keys.iter().map(|key| format!("{}\n", key.trim())).collect()
     }
 
-    fn has_all_rights_of(&self, other: &Self) -> bool {
-        let has_keys = other.keys.iter().all(|key| self.keys.iter().any(|own| own.trim() == key.trim()));
-        !self.absent && has_keys && (self.sudo || !other.sudo) && other.groups.is_subset(&self.groups)
+    fn rights(&self) -> BTreeSet<Right> {
+        let mut rights = BTreeSet::new();
+        if self.absent {
+            return rights;
+        }
+        rights.insert(Right::Account);
+        if self.sudo {
+            rights.insert(Right::Sudo);
+        }
+        rights.extend(self.keys.iter().map(|key| Right::Key(key.trim().to_owned())));
+        rights.extend(self.groups.iter().cloned().map(Right::Group));
+        rights
     }
 }
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Right {
+    Account,
+    Sudo,
+    Key(String),
+    Group(String),
+}
+
+/// Rights with the names of their people.
+pub type Rights = BTreeSet<(String, Right)>;
 
 /// Whether a service installs such lists.
 pub fn has_lists(service: &DeclaredService) -> bool {
     service.directories.iter().flat_map(|directory| &directory.destination).any(|place| place.to == DIRECTORY)
 }
 
-/// Whether a change of the lists takes an account, a key, a group or sudo from someone.
-pub fn takes_access_away(before: &People, after: &People) -> bool {
-    let loses_right = |(name, person): (&String, &Person)| {
-        !person.absent && after.get(name).is_none_or(|later| !later.has_all_rights_of(person))
-    };
-    let is_locked_out = |(name, person): (&String, &Person)| person.absent && !before.contains_key(name);
-    before.iter().any(loses_right) || after.iter().any(is_locked_out)
+/// Returns the rights that a change of the lists takes away.
+pub fn lost_rights(before: &People, after: &People) -> Rights {
+    let mut lost = Rights::new();
+    for (name, person) in before {
+        let kept = after.get(name).map(Person::rights).unwrap_or_default();
+        lost.extend(person.rights().difference(&kept).map(|right| (name.clone(), right.clone())));
+    }
+    // The machine may have such an account.
+    let locked_out = after.iter().filter(|(name, person)| person.absent && !before.contains_key(*name));
+    lost.extend(locked_out.map(|(name, _)| (name.clone(), Right::Account)));
+    lost
 }
 
 #[cfg(test)]
@@ -67,7 +91,7 @@ mod tests {
             ("bob = { keys = ['k'], sudo = true, groups = ['adm'], absent = true }", true),
             ("bob = { keys = ['k'], sudo = true, groups = ['adm'] }\neve = { absent = true }", true),
         ] {
-            assert_eq!(takes_access_away(&before, &toml::from_str(after).unwrap()), expected, "{after}");
+            assert_eq!(!lost_rights(&before, &toml::from_str(after).unwrap()).is_empty(), expected, "{after}");
         }
     }
 }

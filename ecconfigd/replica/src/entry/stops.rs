@@ -35,8 +35,10 @@ pub struct Stop {
     pub reached: BTreeSet<NodeName>,
     /// Those of its revisions that some nodes run nevertheless.
     pub spread: Revisions,
-    /// Those of its revisions that also take access away. That part has gone on, and a revert would undo it.
+    /// The revisions that are tied to it and take access away. That part has gone on, and a revert would undo it.
     pub revoking: Revisions,
+    /// The nodes keep what its suspects have changed in `logins`, because of such a removal.
+    pub is_live_in_logins: bool,
     /// The next rollout takes it along.
     pub is_retried: bool,
     /// Present until the nodes that had its revisions have rolled back.
@@ -55,6 +57,7 @@ impl Stop {
             reached: BTreeSet::new(),
             spread: Revisions::new(),
             revoking: Revisions::new(),
+            is_live_in_logins: false,
             is_retried: false,
             returning: None,
         }

@@ -37,12 +37,7 @@ pub(crate) fn node_changes(
 
 /// Returns the services whose plans differ on a node between two targets.
 pub(crate) fn changed_services(view: &View, node: &NodeRecord, from: &Heads, to: &Heads) -> Result<BTreeSet<String>> {
-    let paths = trees::changed_paths(view, from, to)?;
-    let before = trees::files(view, &node.subcluster, from)?;
-    let after = trees::files(view, &node.subcluster, to)?;
-    // Without a `cluster.toml` that can be read, the node has no plan.
-    let Ok(change) = Change::new(&before, &after, &paths) else { return Ok(BTreeSet::new()) };
-    change.services_on(&view.spec(node)).map_err(Error::internal)
+    trees::read_change(view, &node.subcluster, from, to, |change| change.services_on(&view.spec(node)))
 }
 
 /// Returns what the step between two targets means for each of these nodes of one subcluster.

@@ -6,7 +6,7 @@ use config_documents::files::MAX_DOCUMENT_BYTES;
 use config_documents::schema::cluster::{Cluster, Node};
 use config_documents::schema::duravip::owners;
 use config_documents::schema::rollout_policy::{self, RolloutPolicy};
-use config_documents::{DocumentKind, Files, MemoryFiles, Mounted, conf};
+use config_documents::{DocumentKind, Files, FilesError, MemoryFiles, Mounted, conf};
 use repos::{Change, Oid, Reader, RepoPath};
 
 pub(crate) use crate::entry::Heads;
@@ -29,6 +29,22 @@ pub(crate) fn files(view: &View, name: &RepoName, heads: &Heads) -> Result<Mount
         TreeFiles::of_commit(reader(view, repo)?, commit).map_err(Error::internal)
     };
     Ok(Mounted { subcluster: of(name)?, global: of(&RepoName::global())? })
+}
+
+/// Calls `read` with the change between two targets. Without a `cluster.toml` that can be read no node has a plan, and the result
+/// is the default.
+pub(crate) fn read_change<T: Default>(
+    view: &View,
+    name: &RepoName,
+    from: &Heads,
+    to: &Heads,
+    read: impl FnOnce(&config_plan::Change<'_>) -> std::result::Result<T, FilesError>,
+) -> Result<T> {
+    let paths = changed_paths(view, from, to)?;
+    let before = files(view, name, from)?;
+    let after = files(view, name, to)?;
+    let Ok(change) = config_plan::Change::new(&before, &after, &paths) else { return Ok(T::default()) };
+    read(&change).map_err(Error::internal)
 }
 
 /// The paths that differ between two targets, as in a working copy.

@@ -9,10 +9,11 @@ use ec_wire::changes::WORKING_COPY;
 use super::changes::{split_off, take_tied};
 use super::excuses::{self, Outages};
 use super::observation::Observed;
-use super::pinning::{hold, note_spared};
+use super::pinning::hold;
+use super::revocations::{note_spared, spared_by_earlier};
 use super::step::MayKeep;
 use super::subcluster::Subcluster;
-use crate::entry::{Cause, Change, Heads, NodeName, Rollout, Stop, Subjects, oldest};
+use crate::entry::{Cause, Change, Heads, NodeName, Rollout, Stop, oldest};
 use crate::error::Result;
 
 impl Subcluster<'_> {
@@ -168,18 +169,4 @@ impl Subcluster<'_> {
         }
         Ok(false)
     }
-}
-
-/// Returns the subjects that take access away, and go on although they are tied to a stop. A removal joins the stop if its
-/// service is pinned already, or if a person has aborted it before any node had it.
-fn spared_by_earlier(stop: &Stop, rollout: &Rollout) -> Subjects {
-    let mut stopped = stop.pins.subjects();
-    for change in &rollout.changes {
-        if stop.cause.needs_decision() && !change.revisions.is_disjoint(&stop.suspects) {
-            stopped.extend(change.subjects.iter());
-        }
-    }
-    let mut spared = rollout.revoking.clone();
-    spared.retain(|service, node| !stopped.contains(service, node));
-    spared
 }

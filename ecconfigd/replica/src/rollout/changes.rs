@@ -58,7 +58,7 @@ impl Subcluster<'_> {
         Ok(!self.record.unconfirmed.is_empty() || trees::policy_at(self.view, self.name, &self.stable)?.is_some())
     }
 
-    fn commits_of_people(&self, from: &Heads, to: &Heads) -> Result<Vec<(Revisions, Commit)>> {
+    pub(super) fn commits_of_people(&self, from: &Heads, to: &Heads) -> Result<Vec<(Revisions, Commit)>> {
         let mut all = Revisions::new();
         let mut start = from.clone();
         for (repo, head) in to {

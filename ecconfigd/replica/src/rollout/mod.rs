@@ -9,7 +9,7 @@
 //! * The cluster commits no revert. Every rollout ends with its revisions as the stable ones, beside the pins.
 //! * No subject gets a person's commit before its ring has been reached, wherever its node was meanwhile.
 //! * A commit reaches all of its subjects or none ([`pinning`]), unless only a few nodes of the last ring fail.
-//!   The exception is what takes access away in `logins`: no failure of another service gives that back.
+//!   The exception is what takes access away in `logins`: no pin of another change gives that back ([`revocations`]).
 //! * A pinned change is tried again only after a person has asked for that, or has committed to one of its subjects
 //!   ([`beginning`]).
 //! * A node counts against a change only if it worked before, and has fetched that change ([`excuses`], [`observation`]).
@@ -33,6 +33,7 @@ mod pinning;
 mod plan;
 mod pools;
 mod proof;
+mod revocations;
 mod status;
 mod step;
 mod subcluster;

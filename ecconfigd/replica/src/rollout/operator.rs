@@ -6,10 +6,9 @@ use std::collections::BTreeMap;
 
 use ec_wire::RetryRequest;
 
-use super::changes::take_tied;
 use super::confirm;
 use super::subcluster::{Subcluster, revision_in};
-use crate::entry::{Cause, Op, RepoName, Revisions, Rollout, Stop, Subjects, names_of};
+use crate::entry::{Cause, Op, RepoName, Revisions, Rollout, Stop};
 use crate::error::{Error, Result};
 use crate::revisions::history::{open_changes, other_parts};
 use crate::state::{State, View};
@@ -176,19 +175,5 @@ impl Subcluster<'_> {
         }
         self.refuse_giving_back(&open)?;
         self.pin_revisions(Stop::new(cause.clone(), open))
-    }
-
-    /// A pin of these revisions must not give access back that a node has taken away. That takes a revert, which the gate checks.
-    fn refuse_giving_back(&self, revisions: &Revisions) -> Result<()> {
-        let Some(rollout) = &self.record.running else { return Ok(()) };
-        let tied = take_tied(&mut rollout.changes.clone(), &Subjects::default(), revisions);
-        let Some(change) = tied.iter().rfind(|change| change.subjects.intersects(&rollout.revoking)) else {
-            return Ok(());
-        };
-        Err(Error::NotPossible(format!(
-            "{} takes access to the machines away, which an abort would give back; abort another revision by its number, \
-             or revert this one, which stops it as quickly",
-            names_of(change.revisions.iter().map(|(repo, revision)| (repo, revision)))
-        )))
     }
 }

@@ -1,8 +1,7 @@
-//! When each node gets a rollout, and which subjects no pin may hold. All of it blocks.
+//! When each node gets a rollout. All of it blocks.
 
 use std::collections::BTreeSet;
 
-use config_documents::schema::logins::has_lists;
 use config_documents::schema::rollout_policy::RolloutPolicy;
 use config_plan::Constraint;
 use ec_wire::changes::WORKING_COPY;
@@ -11,7 +10,7 @@ use super::observation::Observed;
 use super::subcluster::Subcluster;
 use super::{plan, proof};
 use crate::entry::{Change, Heads, NodeName, Rollout, Subjects, oldest};
-use crate::error::{Error, Result};
+use crate::error::Result;
 use crate::revisions::trees;
 
 impl Subcluster<'_> {
@@ -73,58 +72,28 @@ impl Subcluster<'_> {
     }
 
     fn constraints(&self, rollout: &Rollout, subjects: &Subjects) -> Result<Constraints> {
-        let mut constraints = Constraints::default();
         let nodes = self.nodes_of(subjects);
         if nodes.len() < 2 {
-            return Ok(constraints);
+            return Ok(Constraints::default());
         }
         let pins = rollout.taken_stops().flat_map(|stop| stop.pins.iter()).map(|(_, _, pin)| pin);
         let from = oldest(pins.chain([&self.stable]));
-        let paths = trees::changed_paths(self.view, &from, &rollout.to)?;
-        let before = trees::files(self.view, self.name, &from)?;
-        let after = trees::files(self.view, self.name, &rollout.to)?;
-        let Ok(change) = config_plan::Change::new(&before, &after, &paths) else { return Ok(constraints) };
-        for node in nodes {
-            for (service, constraint) in change.constraints_on(&self.view.spec(node)).map_err(Error::internal)? {
-                let found = match constraint {
-                    Constraint::Migration => &mut constraints.migrating,
-                    Constraint::Password => &mut constraints.passwords,
-                    Constraint::Departure => &mut constraints.leaving,
-                };
-                if subjects.contains(&service, &node.name) {
-                    found.insert(&service, &node.name);
+        trees::read_change(self.view, self.name, &from, &rollout.to, |change| {
+            let mut constraints = Constraints::default();
+            for node in nodes {
+                for (service, constraint) in change.constraints_on(&self.view.spec(node))? {
+                    let found = match constraint {
+                        Constraint::Migration => &mut constraints.migrating,
+                        Constraint::Password => &mut constraints.passwords,
+                        Constraint::Departure => &mut constraints.leaving,
+                    };
+                    if subjects.contains(&service, &node.name) {
+                        found.insert(&service, &node.name);
+                    }
                 }
             }
-        }
-        Ok(constraints)
-    }
-
-    /// Returns the subjects that a new rollout takes access away from, as compared with what they run. The stops are not
-    /// settled yet.
-    pub(super) fn revocations(&self, rollout: &Rollout) -> Result<Subjects> {
-        let mut candidates = rollout.subjects();
-        candidates.extend(
-            self.record.stops.iter().flat_map(|stop| stop.pins.iter()).map(|(service, node, _)| (service, node)),
-        );
-        candidates.retain(|service, node| {
-            let mut declared = self.view.declarations.get(node).into_iter().flat_map(|all| &all.services);
-            declared.any(|known| known.name == service && has_lists(known))
-        });
-        let mut revoking = Subjects::default();
-        for (service, nodes) in candidates.by_service() {
-            let pins: Vec<Heads> = self.record.stops.iter().filter_map(|stop| stop.pins.oldest_of(service)).collect();
-            let from = oldest(pins.iter().chain([&self.stable]));
-            let paths = trees::changed_paths(self.view, &from, &rollout.to)?;
-            let before = trees::files(self.view, self.name, &from)?;
-            let after = trees::files(self.view, self.name, &rollout.to)?;
-            let Ok(change) = config_plan::Change::new(&before, &after, &paths) else { continue };
-            for node in self.nodes().into_iter().filter(|node| nodes.contains(&node.name)) {
-                if change.takes_access_away(&self.view.spec(node), service).map_err(Error::internal)? {
-                    revoking.insert(service, &node.name);
-                }
-            }
-        }
-        Ok(revoking)
+            Ok(constraints)
+        })
     }
 
     /// Gives a new rollout its rings.

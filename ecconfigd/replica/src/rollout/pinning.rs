@@ -6,6 +6,7 @@ use ec_wire::NodeHealth;
 
 use super::changes::{split_off, take_tied};
 use super::observation::Observed;
+use super::revocations::{note_spared, spared_by};
 use super::subcluster::{Subcluster, revision_in};
 use crate::entry::{
     Cause, Change, Confirmation, Deadline, Heads, NodeName, Pins, Replacement, Returning, Revisions, Stop, Subjects,
@@ -34,12 +35,14 @@ impl Subcluster<'_> {
     /// Adds a stop, with all changes of the running rollout that are tied to it or to the `failed` subjects. The rest of that
     /// rollout goes on.
     pub(super) fn pin(&mut self, mut stop: Stop, failed: &Subjects, extent: Extent) -> Result<()> {
+        let tied_removals = self.spare_tied_removals(&mut stop)?;
         let mut touched = stop.pins.subjects().nodes();
         let mut first = failed.nodes();
         let mut is_at_once = stop.cause.needs_decision();
         if let Some(rollout) = &mut self.record.running {
             let mut seed = stop.pins.subjects();
             seed.extend(failed.iter());
+            let going_on = split_off(&mut rollout.changes, &tied_removals);
             let spared = split_off(&mut rollout.changes, &spared_by(&stop.cause, &rollout.revoking, failed));
             let tied = match extent {
                 Extent::AllNodes => take_tied(&mut rollout.changes, &seed, &stop.revisions),
@@ -58,7 +61,7 @@ impl Subcluster<'_> {
             }
             note_spared(&mut stop, &spared);
             let is_all_spared = subjects.is_empty() && !spared.is_empty();
-            rollout.changes.extend(spared);
+            rollout.changes.extend(spared.into_iter().chain(going_on));
             if is_all_spared {
                 return Ok(());
             }
@@ -156,7 +159,8 @@ impl Subcluster<'_> {
             }
             pins.known.clone_from(&known);
             stop.pins = pins;
-            if stop.pins.is_empty() && self.includes(&self.stable, &stop.revisions) {
+            let is_live = stop.is_live_in_logins && !self.is_undone(&stop.suspects)?;
+            if stop.pins.is_empty() && self.includes(&self.stable, &stop.revisions) && !is_live {
                 self.note_replacements(&stop)?;
             } else {
                 self.record.stops.push(stop);
@@ -228,26 +232,6 @@ pub(super) fn hold(stop: &mut Stop, changes: &[Change], stable: &Heads, known: &
     stop.pins.merge(&pins);
 }
 
-/// Returns those of the `revoking` subjects that a stop leaves alone, because its pin would give access back. That is none if
-/// their service has failed itself, or if a person's decision is the cause.
-fn spared_by(cause: &Cause, revoking: &Subjects, failed: &Subjects) -> Subjects {
-    let mut spared = revoking.clone();
-    match cause {
-        Cause::Silence { .. } => {}
-        Cause::Failed { .. } | Cause::Unproven { .. } => {
-            spared.retain(|service, _| failed.by_service().all(|(other, _)| other != service));
-        }
-        _ => return Subjects::default(),
-    }
-    spared
-}
-
-/// Notes which commits of a stop go on in part.
-pub(super) fn note_spared(stop: &mut Stop, spared: &[Change]) {
-    let revisions = spared.iter().flat_map(|change| &change.revisions);
-    stop.revoking.extend(revisions.filter(|revision| stop.revisions.contains(*revision)).cloned());
-}
-
 /// Like [`take_tied`], for each node of the subjects alone. The changes stay for all other nodes.
 fn take_tied_on_nodes(changes: &mut [Change], subjects: &Subjects) -> Vec<Change> {
     let mut tied = Vec::new();
@@ -291,6 +275,7 @@ fn merged(older: Stop, newer: Stop) -> Stop {
     kept.suspects.extend(other.suspects);
     kept.reached.extend(other.reached);
     kept.revoking.extend(other.revoking);
+    kept.is_live_in_logins |= other.is_live_in_logins;
     kept.spread = spread;
     kept.is_retried = false;
     // No node that has its pins may lose them, so all roll back now.

@@ -267,6 +267,12 @@ fn remedy(state: &State, view: &View, subcluster: &RepoName, stop: &Stop) -> Res
 
 /// Such as `nginx stays at r7 on all nodes`.
 fn describe_pins(stop: &Stop) -> String {
+    let removals = names_of(stop.revoking.iter().map(|(repo, revision)| (repo, revision)));
+    let kept =
+        format!("the nodes keep its logins, because a rollback would give back the access that {removals} takes away");
+    if stop.pins.is_empty() && stop.is_live_in_logins {
+        return kept;
+    }
     if stop.pins.is_empty() {
         return "no node gets the change".to_owned();
     }
@@ -281,7 +287,13 @@ fn describe_pins(stop: &Stop) -> String {
     let nodes: BTreeSet<NodeName> = subjects.nodes();
     let names: Vec<&str> = nodes.iter().map(NodeName::as_str).collect();
     let place = if stop.is_local() || names.len() == 1 { with_commas(&names) } else { "all nodes".to_owned() };
-    let exception = if stop.revoking.is_empty() { "" } else { ", but the removal of access goes on" };
+    let exception = if stop.is_live_in_logins {
+        format!(", but {kept}")
+    } else if stop.revoking.is_empty() {
+        String::new()
+    } else {
+        ", but the removal of access goes on".to_owned()
+    };
     format!("{} {verb} at {} on {place}{exception}", with_commas(&services), revisions.join(" and "))
 }
 

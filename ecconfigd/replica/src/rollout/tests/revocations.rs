@@ -1,5 +1,7 @@
 //! No pin gives access back that a commit has taken away in `logins`.
 
+use ec_wire::RolloutStage;
+
 use super::cluster::{Cluster, default};
 use crate::rollout::abort;
 
@@ -85,6 +87,56 @@ fn missed_confirmation_gives_access_back() {
     cluster.pass(61);
     cluster.settle();
     assert_eq!(cluster.running("db"), [BOTH; 3]);
+}
+
+#[test]
+fn missed_confirmation_spares_a_later_removal() {
+    let mut cluster = with_people(BOTH);
+    let unconfirmed = cluster.store("alice", &[("db", "[alice]\n[bob]\n[carol]")], "Change", Some(60_000));
+    cluster.settle();
+    let removal = cluster.commit(&[("db", "[alice]\n[carol]")]);
+    cluster.settle();
+    cluster.pass(61);
+    cluster.settle();
+    assert_eq!(cluster.running("db"), ["[alice]\n[carol]"; 3]);
+    let expected = "r3: it was not confirmed within 1m; the nodes keep its logins, because a rollback would give back the access that \
+                    r4 of default takes away";
+    assert_eq!(cluster.shown(), [expected]);
+    assert_ne!(cluster.stage(unconfirmed), RolloutStage::Done);
+    assert_eq!(cluster.stage(removal), RolloutStage::Done);
+
+    cluster.leader.retry(&default()).unwrap();
+    cluster.settle();
+    assert_eq!(cluster.stops(), []);
+}
+
+#[test]
+fn missed_confirmation_spares_a_running_removal() {
+    let mut cluster = with_people(BOTH);
+    cluster.store("alice", &[("web", "risky")], "Change", Some(60_000));
+    cluster.settle();
+    cluster.commit(&[("web", "riskier"), ("db", ALICE)]);
+    cluster.pass(61);
+    cluster.settle();
+    assert_eq!(cluster.running("web"), ["first"; 3]);
+    assert_eq!(cluster.running("db"), [ALICE; 3]);
+    assert!(cluster.shown()[0].ends_with("web stays at r2 on all nodes, but the removal of access goes on"));
+}
+
+#[test]
+fn missed_confirmation_undoes_its_own_corrections() {
+    // The second commit removes only what the first has added, or is unconfirmed itself.
+    for (later, confirm_ms) in [("bob.keys = ['wrong too']\n[carol]", None), ("bob.keys = ['wrong']", Some(90_000))] {
+        let before = "bob.keys = ['right']\n[carol]";
+        let mut cluster = with_people(before);
+        cluster.store("alice", &[("db", "bob.keys = ['wrong']\n[carol]")], "Change", Some(60_000));
+        cluster.settle();
+        cluster.store("alice", &[("db", later)], "Change", confirm_ms);
+        cluster.settle();
+        cluster.pass(61);
+        cluster.settle();
+        assert_eq!(cluster.running("db"), [before; 3], "{later}");
+    }
 }
 
 #[test]
