@@ -165,13 +165,15 @@ pub(crate) fn without_pinned(entry: &Entry, accepted: &NodeRevisions, goal: &Goa
 }
 
 /// Returns the accepted plan without an update that later ones have followed, and in which a service has failed. The services that
-/// those have changed stay. So do the lists of people, because the failure of another service gives no access back.
+/// those have changed stay. So do the lists of people, because the failure of another service gives no access back. The working
+/// copy and its readers go back only if the failed service is one of them.
 pub(crate) fn without_earlier(entry: &Entry, failed: &str, accepted: &NodeRevisions, plan: &Services) -> Split {
     let has_people = |name: &str| plan.get(name).is_some_and(|service| has_lists(&service.declaration));
+    let reads_tree = |name: &str| plan.get(name).is_some_and(|service| !service.paths.is_empty());
+    let goes_along = |name: &String| entry.worked.contains(name) && !has_people(name) && !reads_tree(name);
     let mut returning = entry.clone();
-    returning.services.retain(|name| name == failed || (entry.worked.contains(name) && !has_people(name)));
-    let reads_tree = plan.get(failed).is_some_and(|service| !service.paths.is_empty());
-    let revisions = if reads_tree && entry.needs_tree && is_earlier(entry.before().tree(), accepted.tree()) {
+    returning.services.retain(|name| name == failed || goes_along(name));
+    let revisions = if reads_tree(failed) && is_earlier(entry.before().tree(), accepted.tree()) {
         without_update_and_tree(accepted, &returning, plan)
     } else {
         without_update(accepted, &returning)
