@@ -174,7 +174,7 @@ fn container_cannot_forge_lines_of_the_host() {
     }
     // Any user can log an entry that names a container.
     let access = r#"198.51.100.9 - ann [18/Dec/2026:07:13:43 +0000] "GET / HTTP/1.1" 401 9"#;
-    let entry = json!({ "__CURSOR": "s=1;i=9", "_UID": "65534", "CONTAINER_NAME": "web", "MESSAGE": access });
+    let entry = json!({ "__CURSOR": "s=1;i=8", "_UID": "65534", "CONTAINER_NAME": "web", "MESSAGE": access });
     entries += &format!("{entry}\n");
     for origin in [false, true] {
         let top = tempfile::tempdir().unwrap();
