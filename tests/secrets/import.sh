@@ -28,7 +28,7 @@ eccfg bootstrap --clustername default --wc wc
 cp wc/web/vars.yml old/host_vars/web.yml
 echo 'api_password: fifth-Jw63dPa' >old/group_vars/all.yml
 import() { eccfg import --force --wc wc --ansible old "$@"; }
-refuses "would then be wrong: password" import
+refuses "would then be wrong: api_password, password" import
 echo other >wrong
 refuses "vault.yml: ansible-vault cannot decrypt" import --vault-password-file wrong --vault-service app
 refuses "need a service" import --vault-password-file password
