@@ -103,7 +103,9 @@ stories! {
     secret_names_nodes_without_approval,
     node_removes_itself_and_no_other,
     replaced_or_cut_off_machine_leaves_alone,
+    #[ignore = "release tier"]
     leave_keeps_only_files_that_are_needed,
+    #[ignore = "release tier"]
     working_copy_closes_unless_it_is_needed_open,
     only_managed_nodes_follow_the_layers,
     gate_names_mistakes_of_declarations,
