@@ -66,7 +66,8 @@ fn stored_tokens_end_with_their_revoked_creator() {
     next(Some("c"), Op::DeleteToken { id: "c".into() });
     next(None, raise(crate::entry::versions::NARROW_CREDENTIALS));
     next(None, Op::Tick);
-    assert_eq!(state.ended_logins().unwrap()[0].id, "c");
+    let ended: Vec<String> = state.ended_logins().unwrap().into_iter().map(|login| login.id).collect();
+    assert_eq!(ended, ["a", "c"]);
     next(None, Op::DeleteToken { id: "c".into() });
     assert_eq!(left(), ["a1"]);
 
