@@ -75,7 +75,7 @@ fn logins_spread_over_three_nodes_are_blocked_everywhere() {
     client("ip address add 10.78.0.74/24 dev eth0; ip address add 10.78.0.75/24 dev eth0");
     machines.run("n1", "echo ann:right | chpasswd");
     client(
-        "sshpass -P assword -p right ssh -b 10.78.0.74 -o StrictHostKeyChecking=no ann@n1 true
+        "sshpass -P assword -p right ssh -n -b 10.78.0.74 -o StrictHostKeyChecking=no ann@n1 true
         talk n1 10.78.0.75 143 'a LOGIN ann right' 'b LOGOUT'",
     );
     machines.run("n2", "for last in 74 75 76; do cidr add ssh 10.78.0.$last 3; done");
