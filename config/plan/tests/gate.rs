@@ -155,7 +155,8 @@ fn rollout_policy_is_checked_in_subclusters() {
     let check = |cluster: &Cluster, path: &str| cluster.check_with(&[path], &GateLimits::default());
     let refused = check(&cluster, "default:.rollout.toml").to_string();
     assert!(refused.starts_with(".rollout.toml:2:"), "{refused}");
-    assert_eq!(check(&cluster, "east:.rollout.toml"), Report::default());
+    let no_plan_differs = Report { unaffected: ["east".to_owned()].into(), ..Report::default() };
+    assert_eq!(check(&cluster, "east:.rollout.toml"), no_plan_differs);
     let notes = |report: Report| report.notes.into_iter().map(|note| note.message).collect::<Vec<_>>().join("\n");
     assert!(notes(check(&cluster, "global:.rollout.toml")).contains("no effect"));
 }
