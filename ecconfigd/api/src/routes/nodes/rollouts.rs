@@ -268,6 +268,23 @@ fn nodes_of(
     extent: &Extent,
     contacts: &Contacts,
 ) -> Result<Rollout, ApiError> {
+    let rollout = read_stages_and_nodes(app, caller, repo, revision, extent, contacts)?;
+    // A stop that is stored between the two reads would pin the nodes without naming its cause.
+    let has_pin = rollout.nodes.values().any(|node| node.state == NodeHealth::Pinned);
+    if has_pin && rollout.subclusters.iter().all(|stage| stage.stop.is_none()) {
+        return read_stages_and_nodes(app, caller, repo, revision, extent, contacts);
+    }
+    Ok(rollout)
+}
+
+fn read_stages_and_nodes(
+    app: &App,
+    caller: &Caller,
+    repo: &RepoName,
+    revision: u64,
+    extent: &Extent,
+    contacts: &Contacts,
+) -> Result<Rollout, ApiError> {
     let mut is_hidden = false;
     // An answer without some of the nodes would look like success.
     let only = extent.subcluster.as_ref().filter(|name| repo.is_global() && !name.is_global());
