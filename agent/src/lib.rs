@@ -10,7 +10,6 @@
 //! [`install`] put their files in place. [`control`] answers the requests of operators.
 
 mod address;
-mod closing;
 mod condition;
 mod config;
 mod control;
@@ -258,9 +257,8 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), AgentError>
             delegate.receive(&command);
         }
     });
-    let exposure = Arc::default();
-    let observed = [drifts, discrepancies, Arc::clone(&exposure)];
-    let conditions = condition::report(client.clone(), node.clone(), data.clone(), options.wc.clone(), observed);
+    let conditions =
+        condition::report(client.clone(), node.clone(), data.clone(), options.wc.clone(), [drifts, discrepancies]);
     tokio::spawn(stop.clone().run_until_cancelled_owned(conditions));
     shutdown.spawn(socket.serve(commands, stop));
     let restored = CancellationToken::new();
@@ -296,7 +294,6 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), AgentError>
         files,
         stop: shutdown.token(),
         status,
-        exposure,
         has_attempted: false,
         restored,
         options: options.clone(),

@@ -10,7 +10,6 @@
 //! * A log has one reader, which picks up changed patterns between two batches.
 
 mod follower;
-mod users;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -8,8 +8,9 @@ use config_documents::schema::boot::Boot;
 use config_documents::{Document, Files, KeyPath, LocalError, Value, load_local};
 use config_plan::Planner;
 use ec_wire::spec::{Declarations, DeclaredBy, DeclaredService, NodeSpec};
+use repos::worktree::Ownership;
 
-use crate::ownership::{self, OwnershipError, Permissions};
+use crate::ownership::{self, OwnershipError};
 
 pub const BOOT: &str = "boot.toml";
 pub const AGENT: &str = "agent.toml";
@@ -18,8 +19,8 @@ pub const AGENT: &str = "agent.toml";
 #[derive(Debug)]
 pub struct NodeConfig {
     pub boot: Boot,
-    /// Of the agent's working copy.
-    pub permissions: Permissions,
+    /// The owner of a working copy that the agent creates.
+    pub ownership: Ownership,
     pub agent: Agent,
     /// `agent.toml` without what recipes and defaults add.
     written: Option<Document>,
@@ -39,11 +40,11 @@ impl NodeConfig {
         let boot = load_local::<Boot>(&path)?.unwrap_or_default();
         let owner = boot.owner.as_deref().map(ownership::parse_owner).transpose();
         let owner = owner.map_err(|reason| NodeConfigError::Owner(path, reason))?;
-        let permissions = Permissions { owner, umask: boot.umask.map(|umask| umask.0) };
+        let ownership = ownership::ownership(owner, boot.umask.0);
         let path = dir.join(AGENT);
         let agent = load_local::<Agent>(&path)?.unwrap_or_default();
         let written = std::fs::read(&path).ok().and_then(|data| Document::parse(AGENT, &data).ok());
-        Ok(NodeConfig { boot, permissions, agent, written })
+        Ok(NodeConfig { boot, ownership, agent, written })
     }
 
     /// Returns what the servers and the planner have to know of the node.

@@ -4,7 +4,8 @@
 use std::collections::BTreeMap;
 
 use super::{
-    Change, Context, Files, FilesError, GLOBAL, Mistake, Proposal, ProposedRepo, RegisteredNode, Report, check,
+    Change, Context, Files, FilesError, GLOBAL, Mistake, Proposal, ProposedRepo, RegisteredNode, Report,
+    check_with_history,
 };
 use crate::Planner;
 use crate::error::unless_mistake;
@@ -48,7 +49,7 @@ pub fn check_tree(tree: &Tree<'_>, context: Context<'_>) -> Result<Report, Files
         repos.insert(GLOBAL.to_owned(), global);
     }
     let proposal = Proposal { repos, nodes: tree.nodes.clone(), meanwhile: None };
-    let report = check(&proposal, context)?;
+    let report = check_with_history(&proposal, context, &BTreeMap::new(), &|_, _| false)?;
     let from_root = |mistakes: Vec<Mistake>| {
         let shown = |mistake: Mistake| {
             if is_global { Mistake { repo: String::new(), ..mistake } } else { with_root_path(mistake) }

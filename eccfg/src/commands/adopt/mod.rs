@@ -2,7 +2,6 @@
 
 mod absence;
 mod conflict;
-mod credentials;
 mod local;
 mod receivers;
 pub(super) mod remote;

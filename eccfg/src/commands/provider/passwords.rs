@@ -4,7 +4,6 @@ use ec_daemon::client::Call;
 use ec_wire::logins::{PasswordAccounts, PasswordAccountsRequest, is_provider_account};
 
 use crate::client::ConfigClient;
-use crate::commands::password::TokenChoice;
 use crate::connect::Access;
 use crate::context::Context;
 use crate::error::CommandError;
@@ -13,8 +12,8 @@ const PATH: &str = "/api/v1/password-accounts";
 
 /// Show or limit which accounts may log in with a password
 ///
-/// Setting a limit revokes the logins of all other local accounts. If those accounts have tokens for programs, you have
-/// to pass --end-tokens or --keep-tokens.
+/// Setting a limit revokes the logins of all other local accounts. The tokens that they have created for programs stay
+/// valid.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:
   eccfg provider passwords --only admin")]
@@ -25,8 +24,6 @@ pub struct Args {
     /// Allow all local accounts
     #[arg(long, conflicts_with = "only")]
     all: bool,
-    #[command(flatten)]
-    tokens: TokenChoice,
 }
 
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
@@ -38,7 +35,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     } else if args.only.is_empty() {
         client.api().get_json(PATH).await?
     } else {
-        let request = PasswordAccountsRequest { only: args.only.clone(), end_tokens: args.tokens.ends() };
+        let request = PasswordAccountsRequest { only: args.only.clone() };
         let mut excluded: Vec<String> = client.users().await?.into_iter().map(|user| user.name).collect();
         excluded.retain(|name| !is_provider_account(name) && !args.only.contains(name));
         client.api().send(Call::put(PATH).json(&request)?).await?;

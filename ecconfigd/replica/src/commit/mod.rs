@@ -22,10 +22,9 @@ mod deployment_preview;
 mod dry_run;
 mod gate_check;
 mod pool_entries;
-mod precedents;
 mod proposer;
 mod push;
-mod pushed_credentials;
+mod pushed_keys;
 mod queue;
 mod secrets;
 #[cfg(test)]

@@ -1,5 +1,4 @@
-//! Files that a service uses although no account with `control` has seen them, files that it leaves out, and files that
-//! expose a credential.
+//! Files that a service uses although no account with `control` has seen them, and files that it leaves out.
 
 use ecconfigd_replica::access::Remark;
 
@@ -24,15 +23,6 @@ pub(super) fn judge(facts: &Facts, verdicts: &mut Verdicts) {
         for ((subcluster, service), Remark { nodes, files }) in remarks {
             let message = format!("{service} on {} {verb}: {}", some(nodes.iter()), some(files.iter()));
             verdicts.add(Found::new(kind, message).about(format!("{subcluster}:{service}")));
-        }
-    }
-    for (kind, places, what) in [
-        (&codes::CREDENTIAL_COMMITTED, &review.credentials, "a password or a private key"),
-        (&codes::SECRET_IN_UNIT, &review.units_with_secrets, "a unit with a secret"),
-    ] {
-        for (repo, files) in places {
-            let message = format!("{repo} has {what} in {}", some(files.iter()));
-            verdicts.add(Found::new(kind, message).about(repo.as_str()));
         }
     }
 }
