@@ -72,8 +72,12 @@ async fn run(count: usize) {
 
 /// Sends `version` to all nodes, and waits for the answers.
 async fn broadcast(client: &ApiClient) -> (Duration, CommandInfo) {
-    let request =
-        CommandRequest { command: "version".into(), timeout: Some("30s".into()), ..CommandRequest::default() };
+    let request = CommandRequest {
+        command: "version".into(),
+        all: true,
+        timeout: Some("30s".into()),
+        ..CommandRequest::default()
+    };
     let begun = Instant::now();
     let call = Call::post("/api/v1/commands").json(&request).unwrap().header("prefer", "wait=40");
     let info: CommandInfo = client.send(call).await.unwrap().json().await.unwrap();

@@ -144,7 +144,7 @@ def add_voters(server: Server) -> None:
              "--password-file", "n1/admin-password")
     for number in range(2, SERVERS + 1):
         with open(f"{DIR}/token", "w") as token:
-            token.write(run(*eccfg, "node", "token"))
+            token.write(run(*eccfg, "node", "token", "--as-server"))
         run(PROGRAM, "ecconfigd", "join", "--data", f"n{number}", "--node", f"n{number}",
             "--listen", f"127.0.0.{number}:{server.port}", "--server", url, "--token-file", "token")
         run_node(server, f"n{number}")

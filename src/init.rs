@@ -53,7 +53,7 @@ pub(crate) async fn run(options: Options) -> Result<(), Failure> {
     node.say(&outcome.text(&node.name));
     let invitation = invite(&update.client, &report.admin_password_file).await.map_err(|error| {
         Failure::new(format!("the cluster runs, but no token was created: {error:#}"))
-            .hint("`eccfg node token --client` creates one")
+            .hint("`eccfg node token` creates one")
     })?;
     let join = format!("eccluster join {}", *invitation.expose());
     if options.node.json {
@@ -71,7 +71,7 @@ pub(crate) async fn run(options: Options) -> Result<(), Failure> {
         }))?;
     } else {
         node.say(&format!("\nTo add a machine, run there:\n    {join}"));
-        node.say("That works once, within a day. For further machines, run `eccfg node token --client`.");
+        node.say("That works once, within a day. For further machines, run `eccfg node token`.");
         node.say("\nTo work from your own machine, create an account here. This prints a command for that machine:");
         node.say("    eccfg user add NAME --role admin --invite");
         node.say("For an account that exists, run `eccfg user invite NAME`.");
@@ -88,7 +88,6 @@ async fn create_cluster(node: &NewNode<'_>, server: &NewServer) -> Result<Report
         subcluster: SUBCLUSTER.to_owned(),
         cluster: "eccluster".to_owned(),
         config: None,
-        refuses_private_keys: true,
     };
     let report = init::init(&options).await.map_err(ecconfigd::cli::init::failure)?;
     server.share_identity(node);

@@ -24,7 +24,7 @@ use crate::new_node::server::{self, NewServer};
 use crate::new_node::settings::Settings;
 use crate::new_node::{self, NewNode, note, print_json};
 
-const NEW_TOKEN_HINT: &str = "`eccfg node token --client --command` prints the whole command";
+const NEW_TOKEN_HINT: &str = "`eccfg node token --command` prints the whole command";
 
 /// Make this machine a node of a cluster
 ///
@@ -54,7 +54,7 @@ pub(crate) struct Options {
     proxy: new_node::proxy::Options,
     #[command(flatten)]
     node: new_node::Options,
-    /// Also run a voting server; needs a token that was created without --client
+    /// Also run a voting server; needs a token that was created with --as-server
     #[arg(long)]
     as_server: bool,
     #[command(flatten)]
@@ -177,7 +177,7 @@ async fn enrol(node: &NewNode<'_>, servers: &[ServerUrl], token: &JoinToken) -> 
 
 fn not_enrolled(error: CommandError) -> Failure {
     let diagnostic = eccfg::error::diagnose(&error);
-    let usual = "`eccfg node token --client` prints a new token, and --node chooses another name";
+    let usual = "`eccfg node token` prints a new token, and --node chooses another name";
     Failure::new(diagnostic.message).hint(diagnostic.hint.as_deref().unwrap_or(usual))
 }
 

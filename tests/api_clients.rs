@@ -14,7 +14,7 @@ fn generated_client_commits_and_resumes_a_watch() {
     let python = lab::python();
     let server = Server::start();
     let mut eccfg = server.eccfg(server.dir.path());
-    let token = eccfg.env_remove("ECCFG_WC").args(["token", "create", "client"]).output().unwrap();
+    let token = eccfg.env_remove("ECCFG_WC").args(["token", "create", "client", "--role", "admin"]).output().unwrap();
     assert_success(&token);
     let here = Path::new(env!("CARGO_MANIFEST_DIR"));
     let generated = Command::new(&python)

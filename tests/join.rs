@@ -34,7 +34,7 @@ fn invitation(server: &Server, options: &str) -> Invitation {
     script.current_dir(dir.path()).args(["-qec", &format!("{} eccfg node token {options}", binary()), "/dev/null"]);
     let printed = ok(&mut script);
     let (_, rest) = printed.split_once("    eccluster join ").expect(&printed);
-    assert_eq!(rest.contains("--as-server"), !options.contains("--client"));
+    assert_eq!(rest.contains("--as-server"), options.contains("--as-server"));
     rest.split_whitespace().next().unwrap().parse().unwrap()
 }
 
@@ -66,7 +66,7 @@ fn node_name_is_checked_at_any_address() {
     let dir = tempdir().unwrap();
     let home = dir.path();
     let address = other_address(&server);
-    let invitation = invitation(&server, "--client --node web7");
+    let invitation = invitation(&server, "--node web7");
     let token = invitation.expose().to_string();
 
     let enroll = format!("eccfg node enroll --node web7 --token {token} --server {address}");
@@ -138,7 +138,7 @@ fn scripts_get_the_whole_command() {
     let command = piped(&server, "node token --client --node web4 --command");
     assert!(command.starts_with("eccluster join ecjoin_") && command.lines().count() == 1, "{command}");
     fs::write(dir.path().join("command"), command).unwrap();
-    fs::write(dir.path().join("for-server"), piped(&server, "node token --node n2 --command")).unwrap();
+    fs::write(dir.path().join("for-server"), piped(&server, "node token --as-server --node n2 --command")).unwrap();
     expect(dir.path(), "join --token-file for-server", 2, "add --as-server");
     expect(dir.path(), "join --token-file command", 1, "web4 is a node now");
 }

@@ -20,7 +20,7 @@ fn cluster() -> Machines {
             "n1" => format!("init {place}"),
             _ => format!(
                 "join {place} --server https://n1.example:2027 --token {}",
-                machines.run("n1", "eccfg node token").trim()
+                machines.run("n1", "eccfg node token --as-server").trim()
             ),
         };
         machines.run(name, &format!("/opt/eccluster install\nsystemctl enable --now nftables\necconfigd {command}"));

@@ -37,7 +37,7 @@ pub(super) async fn report(
     node: String,
     data: PathBuf,
     wc: PathBuf,
-    observed_elsewhere: [Arc<Mutex<Vec<Symptom>>>; 2],
+    observed_elsewhere: [Arc<Mutex<Vec<Symptom>>>; 3],
 ) {
     let path = format!("/api/v1/nodes/{}/condition", escape(&node));
     let instance = random_key();

@@ -8,10 +8,10 @@ use config_documents::schema::agent::Existing;
 use config_documents::schema::boot::Boot;
 use config_plan::templates;
 use ec_client::node_config::{self, AGENT, BOOT, NodeConfig, NodeConfigError};
+use ec_client::ownership::Permissions;
 use ec_daemon::proxy::ProxySetting;
 use ec_wire::ServerUrl;
 use ec_wire::spec::Declarations;
-use repos::worktree::Ownership;
 
 use super::services::service_of;
 
@@ -23,8 +23,8 @@ pub(crate) struct Config {
     /// The files that exist.
     pub(crate) found: Vec<PathBuf>,
     pub(crate) boot: Boot,
-    /// The owner of a working copy that the agent creates.
-    pub(crate) ownership: Ownership,
+    /// Of the working copy.
+    pub(crate) permissions: Permissions,
     pub(crate) services: Vec<Arc<Service>>,
     /// `existing = "keep"`.
     pub(crate) keeps_own_files: bool,
@@ -54,7 +54,7 @@ impl Config {
         let files = NodeConfig::load(dir)?;
         let services = (0..files.agent.services.len()).map(|position| Arc::new(service_at(&files, position))).collect();
         let keeps_own_files = files.agent.existing == Existing::Keep;
-        Ok(Config { found, boot: files.boot, ownership: files.ownership, services, keeps_own_files })
+        Ok(Config { found, boot: files.boot, permissions: files.permissions, services, keeps_own_files })
     }
 
     /// A file that `earlier` had and that is missing now. Its removal may be temporary: editors, and people,

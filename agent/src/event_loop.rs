@@ -11,16 +11,18 @@ use ec_daemon::os::service_manager;
 use ec_daemon::os::watch_dir::DirWatch;
 use ec_wire::backoff::Backoff;
 use ec_wire::error::Chain;
-use ec_wire::sync::locked;
+use ec_wire::spec::NodeSpec;
+use ec_wire::symptoms::Symptom;
+use ec_wire::sync::{blocking, locked};
 use ec_wire::{ReportState, Target};
-use repos::worktree::{CreateOptions, Scan, WorkingCopy, WorktreeError};
+use repos::worktree::{Scan, WorkingCopy, WorktreeError};
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
 use ec_client::local_agent::AgentStatus;
 use ec_client::metadata::CopyMetadata;
 
-use super::config::{Config, ConfigError};
+use super::config::{Config, ConfigError, declarations};
 use super::control::hand_work::{Inspection, Inspections};
 use super::control::revert::{Discard, Restoration, Reverts};
 use super::control::run::{RunRequest, RunRequests};
@@ -35,7 +37,7 @@ use super::effects::{Effects, Shared};
 use super::report::Reporter;
 use super::servers::Cluster;
 use super::states::States;
-use super::{AgentError, Options, downloads, fault, follow, verify_node};
+use super::{AgentError, Options, closing, downloads, fault, follow, verify_node};
 
 /// The bounds of the pause between two runs of `verify` during a hold; it is a tenth of the hold.
 const HOLD_INTERVAL: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(10));
@@ -82,6 +84,8 @@ pub(super) struct EventLoop {
     pub(super) stop: CancellationToken,
     /// What the control socket answers.
     pub(super) status: Arc<Mutex<AgentStatus>>,
+    /// Has a symptom while all users can read the working copy.
+    pub(super) exposure: Arc<Mutex<Vec<Symptom>>>,
     /// False until the agent has tried to reach its target for the first time.
     pub(super) has_attempted: bool,
     /// Cancelled when the files are back that a reboot has removed.
@@ -124,6 +128,7 @@ enum Wake {
 impl EventLoop {
     pub(super) async fn run(mut self, mut files: LedgerFiles, shared: Shared) -> Result<(), AgentError> {
         let Some(wc) = self.open_or_create(&mut files).await? else { return Ok(()) };
+        self.close(&wc).await;
         let mut stores = Stores::new(wc.clone());
         let mut driver = self.start(wc, files, shared).await;
         let mut reverted: Option<Restoration> = None;
@@ -212,6 +217,7 @@ impl EventLoop {
                     driver.report_edits(Scan::Full).await;
                     if self.follow_config(&event, &mut driver) {
                         driver.tell(Agent::retry_failed);
+                        self.close(&driver.effects.tree.wc).await;
                     }
                     if let Some(reload) = reload {
                         reload.end(locked(&self.status).settings_error.clone());
@@ -503,11 +509,22 @@ impl EventLoop {
     fn create(&self, target: &Target) -> Result<WorkingCopy, AgentError> {
         let repos = target.repos.keys().map(String::as_str);
         let mounts = ec_client::update::mounts(repos, &self.cluster.client.preferred_server());
-        let wc = WorkingCopy::create(&self.options.wc, CreateOptions { mounts, ownership: self.config.ownership })?;
+        let wc = WorkingCopy::create(&self.options.wc, self.config.permissions.create_options(mounts))?;
         fault::point("agent.created");
         self.write_metadata(&wc);
         tracing::info!(path = %self.options.wc.display(), "created the working copy");
         Ok(wc)
+    }
+
+    /// Closes the working copy to other users, or reports why it stays open.
+    async fn close(&mut self, wc: &WorkingCopy) {
+        let wc = wc.clone();
+        let permissions = self.config.permissions;
+        let declared = declarations(&self.config.services, self.config.boot.managed);
+        let spec = NodeSpec::new(&self.node, &self.subcluster, declared);
+        if let Ok(symptom) = blocking(move || closing::close(&wc, permissions, &spec)).await {
+            *locked(&self.exposure) = Vec::from_iter(symptom);
+        }
     }
 
     /// Lets `eccfg` and plain git in the working copy use the repository of the node's new subcluster.

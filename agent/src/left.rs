@@ -1,7 +1,7 @@
 //! The agent's part in `eccluster leave`.
 //!
-//! The files of the working copy stay where they are, because services may read them. They get a mark, by which the agent
-//! of a later enrolment knows that it may move them away.
+//! The files of the working copy may stay where they are, for example because services read them. They get a mark, by
+//! which the agent of a later enrolment knows that it may move them away.
 
 use std::path::Path;
 

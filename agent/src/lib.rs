@@ -10,6 +10,7 @@
 //! [`install`] put their files in place. [`control`] answers the requests of operators.
 
 mod address;
+mod closing;
 mod condition;
 mod config;
 mod control;
@@ -257,8 +258,9 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), AgentError>
             delegate.receive(&command);
         }
     });
-    let conditions =
-        condition::report(client.clone(), node.clone(), data.clone(), options.wc.clone(), [drifts, discrepancies]);
+    let exposure = Arc::default();
+    let observed = [drifts, discrepancies, Arc::clone(&exposure)];
+    let conditions = condition::report(client.clone(), node.clone(), data.clone(), options.wc.clone(), observed);
     tokio::spawn(stop.clone().run_until_cancelled_owned(conditions));
     shutdown.spawn(socket.serve(commands, stop));
     let restored = CancellationToken::new();
@@ -294,6 +296,7 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), AgentError>
         files,
         stop: shutdown.token(),
         status,
+        exposure,
         has_attempted: false,
         restored,
         options: options.clone(),

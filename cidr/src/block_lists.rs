@@ -7,6 +7,7 @@
 //! file before it is written again.
 
 use std::collections::BTreeMap;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::UNIX_EPOCH;
@@ -74,6 +75,8 @@ impl BlockLists {
         data: &Path,
         now: Timestamp,
     ) -> Self {
+        // The saved lists are files of the repository, and earlier releases let all users read them.
+        let _ = std::fs::set_permissions(data.join(SAVED), std::fs::Permissions::from_mode(0o700));
         let mut all = Self::default();
         for (name, path, content) in files {
             let saved = || Saved::read(data, &name);
@@ -218,7 +221,7 @@ fn save(data: &Path, name: &str, content: &[u8]) {
     let path = saved_path(data, name);
     // The name of a list may have directories.
     let dir = path.parent().unwrap_or(data);
-    let saved = files::create_dirs(dir, 0o755).and_then(|()| files::write_atomic(&path, content, 0o644));
+    let saved = files::create_dirs(dir, 0o700).and_then(|()| files::write_atomic(&path, content, 0o600));
     if let Err(error) = saved {
         tracing::warn!(name, error = %Chain(&error), "a list could not be saved for the next start");
     }
@@ -237,6 +240,16 @@ mod tests {
     fn read(content: &str, previous: &BlockLists, data: &Path, now: Timestamp) -> BlockLists {
         let file = ("drop".to_owned(), "default/cidr/lists/drop".to_owned(), content.as_bytes());
         BlockLists::read(vec![file], &|_, _| false, previous, data, now)
+    }
+
+    #[test]
+    fn other_users_cannot_read_saved_lists() {
+        let data = tempfile::tempdir().unwrap();
+        files::create_dirs(&data.path().join(SAVED), 0o755).unwrap();
+        read(&list(30, "\n"), &BlockLists::default(), data.path(), 100);
+        let mode = |path: PathBuf| path.metadata().unwrap().permissions().mode() & 0o777;
+        assert_eq!(mode(data.path().join(SAVED)), 0o700);
+        assert_eq!(mode(saved_path(data.path(), "drop")), 0o600);
     }
 
     #[test]

@@ -43,6 +43,11 @@ pub struct Found {
     /// The first hosts that these lines name.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub zone_assumed_for: BTreeSet<String>,
+    /// Lines that a ready pattern has ignored, because they came from another user than its program's.
+    pub wrong_sender: u64,
+    /// The user who sent the last one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub wrong_sender_example: Option<String>,
 }
 
 impl Found {
@@ -50,6 +55,11 @@ impl Found {
     pub fn add_assumed_zone(&mut self, host: &str) {
         self.zone_assumed += 1;
         self.add_host(host);
+    }
+
+    pub fn add_wrong_sender(&mut self, user: &str) {
+        self.wrong_sender += 1;
+        self.wrong_sender_example = Some(quoted(user));
     }
 
     fn add_host(&mut self, host: &str) {
@@ -93,6 +103,18 @@ impl LogReports {
                  perhaps hours off, and raise no alarm"
             );
         }
+        if let Some(user) = new.wrong_sender_example {
+            if all.wrong_sender == 0 {
+                tracing::warn!(
+                    series,
+                    log,
+                    user,
+                    "a line does not count, because the program does not run as its sender"
+                );
+            }
+            all.wrong_sender_example = Some(user);
+        }
+        all.wrong_sender += new.wrong_sender;
         new.zone_assumed_for.iter().for_each(|host| all.add_host(host));
         all.matched += new.matched;
         if all.matched == 0 && all.lines < LINES_WITHOUT_MATCH && all.lines + new.lines >= LINES_WITHOUT_MATCH {

@@ -21,8 +21,9 @@ use http::{Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, Limited};
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use serde::de::DeserializeOwned;
 
-use crate::alarms::BlockedEntry;
+use crate::alarms::{BlockedEntry, Login};
 use crate::settings::Settings;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -155,6 +156,16 @@ impl Peers {
         self.client(node)?.send_anew(Method::POST, "/cluster/blocked".into(), body, CONNECT_TIMEOUT).await.map(drop)
     }
 
+    /// Sends this node's new logins to a node.
+    pub async fn send_logins(&self, node: &str, logins: &[Login]) -> Result<(), PeerError> {
+        let body = serde_json::to_vec(logins).unwrap_or_default().into();
+        match self.client(node)?.send_anew(Method::POST, "/cluster/logins".into(), body, CONNECT_TIMEOUT).await {
+            // A daemon of 0.6.0 lacks the route. It asks for all logins once it has been upgraded.
+            Ok(_) | Err(PeerError::Refused { status: StatusCode::NOT_FOUND, .. }) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
     /// The addresses on a node's interfaces.
     pub async fn interfaces(&self, node: &str) -> Result<Vec<IpAddr>, PeerError> {
         let client = self.client(node)?;
@@ -170,7 +181,17 @@ impl Peers {
 
     /// What the other nodes know about the alarms' blocks.
     pub async fn blocked(&self) -> Vec<Vec<BlockedEntry>> {
-        let responses = self.query_all(Method::GET, "/cluster/blocked").await;
+        self.get_from_all("/cluster/blocked").await
+    }
+
+    /// The recent logins that the other nodes know.
+    pub async fn logins(&self) -> Vec<Vec<Login>> {
+        self.get_from_all("/cluster/logins").await
+    }
+
+    /// The JSON of each peer that answers.
+    async fn get_from_all<T: DeserializeOwned>(&self, path: &str) -> Vec<T> {
+        let responses = self.query_all(Method::GET, path).await;
         let bodies = responses.into_iter().filter_map(|(_, response)| Some(response.ok()?.into_body()));
         bodies.filter_map(|body| serde_json::from_slice(&body).ok()).collect()
     }

@@ -76,8 +76,6 @@ pub struct Settings {
     pub others: BTreeMap<String, HostPort>,
     /// The other nodes for which `cluster.toml` has no address.
     pub without_address: Vec<String>,
-    /// The nodes in `cluster.toml` that belong to a pool.
-    pub pool_members: BTreeSet<String>,
     /// Where other nodes reach this one.
     pub own_address: Option<HostPort>,
     /// `as_logger.base_dir` as written: the first release did not expand it.
@@ -140,7 +138,6 @@ impl Settings {
         let logd_document = conf.document(DocumentKind::Logd).map(|document| document.to_json()).unwrap_or_default();
         let is_written = document.get(&KeyPath::keys(["maintain"])).is_some();
         let has_default_retention = cidr.maintain.retention.is_some() && !is_written;
-        let pool_members = conf.cluster().nodes.values().filter(|node| node.pool.is_some());
         let neighbours = conf.cluster().nodes_of(conf.subcluster()).map(|node| node.name.clone());
         let Ports { ecconfigd, logd, duravip, cidr: own_port } = own.map(|own| own.ports).unwrap_or_default();
         Ok(Self {
@@ -158,7 +155,6 @@ impl Settings {
             never,
             others,
             without_address,
-            pool_members: pool_members.map(|node| node.name.clone()).collect(),
             own_address,
             literal_base_dir,
             has_default_retention,
@@ -166,10 +162,10 @@ impl Settings {
         })
     }
 
-    /// Whether a node is named like the members of a pool in `cluster.toml`, and is none of them.
+    /// Whether another node is named like a member of a pool, and has no entry in `cluster.toml`.
     pub fn is_former_member(&self, node: &str) -> bool {
-        let Some(pool) = pool_in_name(node) else { return false };
-        !self.pool_members.contains(node) && self.pool_members.iter().any(|member| pool_in_name(member) == Some(pool))
+        let has_entry = self.others.contains_key(node) || self.without_address.iter().any(|other| other == node);
+        pool_in_name(node).is_some() && !has_entry
     }
 
     /// The addresses that the configuration protects.
@@ -233,7 +229,6 @@ impl Settings {
             never: Vec::new(),
             others: BTreeMap::new(),
             without_address: Vec::new(),
-            pool_members: BTreeSet::new(),
             own_address: None,
             literal_base_dir: None,
             has_default_retention: false,
@@ -349,4 +344,18 @@ fn list_files<'a>(snapshot: &'a Snapshot, directories: &[String]) -> Vec<(String
         }
     }
     lists
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn last_member_of_a_pool_is_refused_too() {
+        let mut settings = Settings::none();
+        assert!(settings.is_former_member("web-0123456789ab"));
+        assert!(!settings.is_former_member("web-1"));
+        settings.without_address.push("web-0123456789ab".into());
+        assert!(!settings.is_former_member("web-0123456789ab"));
+    }
 }

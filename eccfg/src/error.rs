@@ -333,7 +333,7 @@ fn server_hint(error: &ClientError) -> Option<String> {
         let hint = if error.is_about_dates() {
             "compare the clocks with `date -u` here and on the server; if they are right, the node's agent or server renews the certificate"
         } else if let ClientError::Certificate { .. } = error {
-            "`eccfg node enroll --replace` makes a new identity with a token of `eccfg node token --client --node NAME`"
+            "`eccfg node enroll --replace` makes a new identity with a token of `eccfg node token --node NAME`"
         } else if error.is_about_certificate() {
             "is --ca the CA of this cluster, and is the server named as in its certificate? If the CA was rotated, copy the new ca.pem from a server"
         } else if error.is_temporary() && !error.is_about_proxy() {

@@ -40,6 +40,7 @@ pub mod prompt;
 mod proxy;
 mod pulled;
 mod push;
+mod scratch;
 pub mod settings;
 pub mod update;
 mod upload;

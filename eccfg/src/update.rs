@@ -5,15 +5,13 @@ use std::path::Path;
 
 pub use ec_client::update::*;
 use ec_wire::sync::blocking;
-use repos::worktree::{
-    ConflictState, CreateOptions, Ownership, SavedEdit, StageOptions, Staged, Target, Targets, WorkingCopy,
-    WorktreeError,
-};
+use repos::worktree::{ConflictState, SavedEdit, StageOptions, Staged, Target, Targets, WorkingCopy, WorktreeError};
 use repos::{Oid, RepoPath};
 use serde::Serialize;
 
 use crate::client::ConfigClient;
 use crate::error::CommandError;
+use crate::ownership::Permissions;
 use crate::working_copy::CopyMetadata;
 
 /// Creates an empty working copy at `root` with the metadata `metadata`; the first update fills it.
@@ -22,7 +20,7 @@ pub async fn create(
     root: &Path,
     metadata: &CopyMetadata,
     ca_pem: &str,
-    ownership: Ownership,
+    permissions: Permissions,
 ) -> Result<WorkingCopy, CommandError> {
     let (root, metadata, ca_pem) = (root.to_owned(), metadata.clone(), ca_pem.to_owned());
     blocking(move || {
@@ -31,7 +29,7 @@ pub async fn create(
         }
         let server = metadata.servers.first().map(String::as_str).unwrap_or_default();
         let mounts = mounts([metadata.subcluster.as_str(), GLOBAL], server);
-        let wc = match WorkingCopy::create(&root, CreateOptions { mounts: mounts.clone(), ownership }) {
+        let wc = match WorkingCopy::create(&root, permissions.create_options(mounts.clone())) {
             Err(WorktreeError::AlreadyExists(_)) => WorkingCopy::open(&root)?,
             other => other?,
         };

@@ -130,7 +130,7 @@ fn larger_than_a_push(files: &[File], report: &PushReport) -> CommandError {
 
 /// A commit with the files: their ids, its id, and the pack.
 fn pack(files: Vec<File>) -> Result<(Vec<Oid>, Oid, Vec<u8>), CommandError> {
-    let dir = tempfile::tempdir()
+    let dir = crate::scratch::directory()
         .map_err(|error| CommandError::caused_by("no directory for the upload could be made", error))?;
     let mut draft = Draft::new(&Store::init(dir.path())?)?;
     let put = |(path, data)| TreeChange::Put { path, mode: Some(Mode::File), content: Content::Bytes(data) };

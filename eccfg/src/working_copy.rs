@@ -3,6 +3,7 @@
 //! The working copy is the one that `--wc` or `ECCFG_WC` names; else the one around the current directory;
 //! else the one in the user's configuration file; else `/etc/eccluster/conf`.
 
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 pub use ec_client::metadata::{CopyMetadata, ca_file, follow_ca};
@@ -38,6 +39,10 @@ pub fn find(settings: &Settings, environment: &Environment) -> Result<WorkingCop
             let fallback = settings.wc_default.as_deref().unwrap_or(environment.default_wc());
             match WorkingCopy::open(&environment.absolute(fallback)) {
                 Err(WorktreeError::NotAWorkingCopy(_)) => Err(WorktreeError::NotAWorkingCopy(here)),
+                // The machine's working copy is closed to ordinary users, whose other commands must still work.
+                Err(WorktreeError::Io { source, .. }) if source.kind() == ErrorKind::PermissionDenied => {
+                    Err(WorktreeError::NotAWorkingCopy(here))
+                }
                 other => other,
             }
         }

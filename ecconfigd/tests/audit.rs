@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use ec_wire::audit;
+use ecconfigd_replica::actor::Actor;
 use reqwest::Method;
 use serde_json::{Value, json};
 
@@ -111,4 +112,16 @@ async fn flushes_and_stops_are_recorded() {
     let stop = find(&server, "action=rollout.stop", &["r2 of default: it was not confirmed within 1s"]).await;
     assert_eq!((&stop["user"], &stop["on"]), (&json!("eccluster"), &json!("default")));
     assert_eq!(server.json("/api/v1/audit?action=rollout.stop").await.as_array().unwrap().len(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "release tier"]
+async fn list_searches_the_whole_log() {
+    let server = TestServer::start().await;
+    server.add_account("alice", json!({"role": "reader"})).await;
+    let noise = Actor::anonymous([192, 0, 2, 1].into()).event("login", "");
+    for _ in 0..201 {
+        server.server.app().core.audit().record(vec![noise.clone(); 1000]).await.unwrap();
+    }
+    assert_eq!(server.json("/api/v1/audit?action=user").await[0]["on"], "alice");
 }

@@ -62,7 +62,7 @@ async fn passwords_and_tokens_authenticate() {
     let me: Value = whoami(base().basic_auth("admin", Some(&server.password))).await.json().await.unwrap();
     assert_eq!(me, json!({"kind": "user", "name": "admin", "by": "password", "account_role": "admin"}));
 
-    let made = server.post("/api/v1/tokens", &json!({"name": "ci", "ttl": "1h"})).await;
+    let made = server.post("/api/v1/tokens", &json!({"name": "ci", "ttl": "1h", "role": "admin"})).await;
     assert_eq!((made.status().as_u16(), made.headers()["cache-control"].to_str().unwrap()), (201, "no-store"));
     let made: Value = made.json().await.unwrap();
     let token = made["token"].as_str().unwrap().to_owned();
@@ -109,7 +109,8 @@ async fn changed_password_invalidates_the_old_one() {
     let server = TestServer::start().await;
     // Verified, hence cached.
     assert_eq!(server.get("/api/v1/whoami").await.status(), 200);
-    let token: Value = server.post("/api/v1/tokens", &json!({"name": "t"})).await.json().await.unwrap();
+    let token: Value =
+        server.post("/api/v1/tokens", &json!({"name": "t", "role": "admin"})).await.json().await.unwrap();
     let change = |request: reqwest::RequestBuilder| request.json(&json!({"password": "a new password"})).send();
     let by_token = server.anonymous(Method::PUT, "/api/v1/password").bearer_auth(token["token"].as_str().unwrap());
     assert_eq!(change(by_token).await.unwrap().status(), 403, "a leaked token must not take the account over");
@@ -383,7 +384,8 @@ async fn superseded_certificate_is_refused_and_its_connection_closed() {
 #[tokio::test]
 async fn revoked_token_ends_streams_and_polls() {
     let server = TestServer::start().await;
-    let token: Value = server.post("/api/v1/tokens", &json!({"name": "t"})).await.json().await.unwrap();
+    let token: Value =
+        server.post("/api/v1/tokens", &json!({"name": "t", "role": "admin"})).await.json().await.unwrap();
     let watch = || {
         let request = server.anonymous(Method::GET, "/api/v1/repos/default/watch?after=1");
         request.bearer_auth(token["token"].as_str().unwrap())

@@ -14,6 +14,7 @@ async fn wrong_commands_are_refused_with_a_hint() {
         (json!({"command": "version", "nodes": ["n2"]}), "no node n2", "did you mean n1?"),
         (json!({"command": "version", "subcluster": "east"}), "no node is selected", "eccfg node list"),
         (json!({"command": "version", "label": "rack-a"}), "no node is selected", "eccfg node list"),
+        (json!({"command": "agent update"}), "no node is selected", "set nodes, subcluster, label or all"),
         (json!({"command": "version", "timeout": "0s"}), "timeout must be", ""),
     ] {
         let refused = problem(server.post("/api/v1/commands", &body).await).await;
@@ -29,7 +30,7 @@ async fn wrong_commands_are_refused_with_a_hint() {
 #[tokio::test]
 async fn silent_node_is_named_at_the_deadline() {
     let server = TestServer::start().await;
-    let request = json!({"command": "agent update", "timeout": "200ms"});
+    let request = json!({"command": "agent update", "all": true, "timeout": "200ms"});
     let response = server.request(Method::POST, "/api/v1/commands").header("prefer", "wait=60").json(&request);
     let response = response.send().await.unwrap();
     assert_eq!(response.status(), 201);

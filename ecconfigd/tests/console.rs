@@ -343,8 +343,10 @@ async fn accounts_groups_and_tokens_are_managed() {
     browser.submit("/accounts/users", "/accounts/users", &create).await.has(303, &[]);
     browser.get("/accounts").await.has(200, &["/accounts/users/rita", "default:web/**", "session of the console"]);
     browser.get("/accounts/users/rita").await.has(200, &["value=\"web\" checked"]);
-    let token = browser.submit("/accounts", "/accounts/tokens", &[("name", SCRIPT), ("ttl", "1d")]).await;
+    browser.submit("/accounts", "/accounts/tokens", &[("name", "job")]).await.has(422, &["needs a role"]);
+    let token = browser.submit("/accounts", "/accounts/tokens", &[("name", SCRIPT), ("role", "metrics")]).await;
     token.has(200, &["shown only now", "&lt;script&gt;"]);
+    browser.get("/accounts/users/admin").await.has(200, &["Programs lose these tokens: &lt;script&gt;"]);
 
     let mut rita = Browser::new(&server);
     rita.post("/login", &[("username", "rita"), ("password", "long enough")]).await.has(303, &[]);

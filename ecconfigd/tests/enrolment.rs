@@ -57,9 +57,9 @@ fn is_bound(server: &TestServer, node: &str) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn client_token_admits_no_server() {
+async fn plain_token_admits_no_server() {
     let server = TestServer::start().await;
-    for (node, request) in [("web1", json!({"client": true})), ("web2", json!({"client": true, "node": "web2"}))] {
+    for (node, request) in [("web1", json!({})), ("web2", json!({"node": "web2"}))] {
         let token = token(&server, request).await;
         for learner in [false, true] {
             let mut options = options(&server, &server.dir.path().join(node), node, &token);
@@ -87,11 +87,27 @@ async fn enrolling_again_needs_bound_token_and_ends_certificates() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn server_on_another_machine_ends_nodes_certificate() {
+    let server = TestServer::start().await;
+    let former = server.enroll("n2").await;
+    let token = token(&server, json!({"node": "n2", "client": false})).await;
+    let mut options = options(&server, &server.dir.path().join("server"), "n2", &token);
+    options.learner = true;
+    join(&options).await.unwrap();
+    assert_eq!(server.client_of(former).get(server.url("/api/v1/whoami")).send().await.unwrap().status(), 403);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn only_a_present_voter_resets_passwords() {
     let first = TestServer::start().await;
     let former_client = first.enroll("n2").await;
     let data = first.dir.path().join("n2");
-    join(&options(&first, &data, "n2", &token(&first, json!({"node": "n2"})).await)).await.unwrap();
+    // The machine of that client becomes the server, so it keeps its identity.
+    let config = first.dir.path().join("etc");
+    former_client.current().store(&config.join("identity")).unwrap();
+    let mut options = options(&first, &data, "n2", &token(&first, json!({"node": "n2", "client": false})).await);
+    options.config = Some(config);
+    join(&options).await.unwrap();
     let second = run(&data).await;
     members(&first, &[("n1", "voter"), ("n2", "voter")]).await;
     let identity = second.app().identity.clone();

@@ -273,7 +273,8 @@ async fn wrong_password_and_missing_repository_are_refused() {
     let ran = git.run(&home, &["clone", "-q", &format!("{}/none.git", git.url), "x"]).await;
     assert!(!ran.ok && ran.text.contains("not found"), "{}", ran.text);
     // A token is accepted in place of a password.
-    let made: serde_json::Value = server.post("/api/v1/tokens", &json!({"name": "git"})).await.json().await.unwrap();
+    let made: serde_json::Value =
+        server.post("/api/v1/tokens", &json!({"name": "git", "role": "committer"})).await.json().await.unwrap();
     let url = format!("https://token:{}@{}/default.git", made["token"].as_str().unwrap(), server.address);
     git.run_ok(&home, &["clone", "-q", &url, "by-token"]).await;
 }

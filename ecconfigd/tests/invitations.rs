@@ -82,8 +82,8 @@ async fn only_unlimited_administrators_invite() {
     let server = start().await;
     server.add_account("carl", json!({"role": "committer", "control": true})).await;
     assert_eq!(status(server.request(Method::PUT, "/api/v1/users/carl/audit")).await, 204);
-    let limited = created(server.request(Method::POST, TOKENS).json(&json!({"name": "t", "role": "admin"}))).await;
-    let unlimited = created(server.request(Method::POST, TOKENS).json(&json!({"name": "t"}))).await;
+    let limited = created(server.request(Method::POST, TOKENS).json(&json!({"name": "t", "role": "committer"}))).await;
+    let unlimited = created(server.request(Method::POST, TOKENS).json(&json!({"name": "t", "role": "admin"}))).await;
     let node = server.client_of(server.enroll("web1").await);
     for (who, request, expected) in [
         ("a stranger", server.anonymous(Method::POST, INVITATION), 401),
@@ -150,7 +150,9 @@ async fn invitation_ends_with_its_token() {
     let server = start().await;
     // A token of `eccfg login` is no parent of other tokens, and revokes itself at a logout.
     for name in ["job", "eccfg on laptop"] {
-        let token = created(server.request(Method::POST, TOKENS).json(&json!({"name": name, "ttl": "1h"}))).await;
+        let token =
+            created(server.request(Method::POST, TOKENS).json(&json!({"name": name, "ttl": "1h", "role": "admin"})))
+                .await;
         let invitation = created(with_token(&server, &token, Method::POST, INVITATION)).await;
         assert_eq!(invitation["expires"], token["expires"], "{name}");
         assert_eq!(status(with_token(&server, &token, Method::DELETE, &path_of(&token))).await, 204);
@@ -161,7 +163,7 @@ async fn invitation_ends_with_its_token() {
 #[tokio::test]
 async fn revoking_tokens_ends_invitations_with_parents() {
     let server = start().await;
-    let token = created(server.request(Method::POST, TOKENS).json(&json!({"name": "job"}))).await;
+    let token = created(server.request(Method::POST, TOKENS).json(&json!({"name": "job", "role": "admin"}))).await;
     let invitation = created(with_token(&server, &token, Method::POST, INVITATION)).await;
     assert_eq!(status(server.request(Method::DELETE, &path_of(&invitation))).await, 204);
     assert_eq!(accept(&server, &invitation).await, 403);
@@ -182,7 +184,8 @@ async fn invitation_expires_within_a_day() {
     let record = stored(&created(server.request(Method::POST, INVITATION)).await).unwrap();
     assert_eq!((record.expires_time_ms - record.created_time_ms + 500) / 1000, 24 * 3600);
 
-    let token = created(server.request(Method::POST, TOKENS).json(&json!({"name": "job", "ttl": "3s"}))).await;
+    let token =
+        created(server.request(Method::POST, TOKENS).json(&json!({"name": "job", "ttl": "3s", "role": "admin"}))).await;
     let invitation = created(with_token(&server, &token, Method::POST, INVITATION)).await;
     crate::authority::until("the invitation has expired", async || stored(&invitation).is_none()).await;
     assert_eq!(accept(&server, &invitation).await, 403);

@@ -15,7 +15,7 @@ use crate::support;
 use crate::support::{DEADLINE, TestServer, reserve_port};
 
 pub async fn token(server: &TestServer) -> JoinToken {
-    let answer = server.post("/api/v1/node-tokens", &json!({"subcluster": "default"})).await;
+    let answer = server.post("/api/v1/node-tokens", &json!({"client": false})).await;
     let answer: Value = answer.json().await.unwrap();
     answer["token"].as_str().unwrap().parse().unwrap()
 }

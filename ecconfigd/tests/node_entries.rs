@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use crate::support::{DEADLINE, TestServer};
 
 async fn token(server: &TestServer) -> JoinToken {
-    let answer: Value = server.post("/api/v1/node-tokens", &json!({})).await.json().await.unwrap();
+    let answer: Value = server.post("/api/v1/node-tokens", &json!({"client": false})).await.json().await.unwrap();
     answer["token"].as_str().unwrap().parse().unwrap()
 }
 

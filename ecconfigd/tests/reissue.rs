@@ -92,7 +92,7 @@ async fn client_replaces_certificate_of_the_future() {
 #[tokio::test(flavor = "multi_thread")]
 async fn learner_replaces_certificate_of_the_future() {
     let first = TestServer::start().await;
-    let token: Value = first.post("/api/v1/node-tokens", &json!({})).await.json().await.unwrap();
+    let token: Value = first.post("/api/v1/node-tokens", &json!({"client": false})).await.json().await.unwrap();
     let dir = tempfile::tempdir().unwrap();
     let address = support::reserve_port(std::net::Ipv4Addr::LOCALHOST);
     let options = join::Options {

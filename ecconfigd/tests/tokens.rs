@@ -1,5 +1,6 @@
 //! API tokens: their parents and limits. The effective permissions of accounts.
 
+use ecconfigd_api::transport::activity::ConnectionInfo;
 use reqwest::{Method, RequestBuilder};
 use serde_json::{Value, json};
 
@@ -31,10 +32,11 @@ async fn revoke(server: &TestServer, token: &Value) {
 async fn descendants_end_with_their_parent() {
     let server = TestServer::start().await;
     let by = |token, path| with(&server, token, Method::POST, path);
-    let parent = created(server.request(Method::POST, TOKENS), json!({"name": "parent", "ttl": "1h"})).await;
-    let other = created(server.request(Method::POST, TOKENS), json!({"name": "other"})).await;
-    let cousin = created(by(&other, TOKENS), json!({"name": "cousin"})).await;
-    let child = created(by(&parent, TOKENS), json!({"name": "eccfg on laptop", "ttl": "365d"})).await;
+    let parent =
+        created(server.request(Method::POST, TOKENS), json!({"name": "parent", "ttl": "1h", "role": "admin"})).await;
+    let other = created(server.request(Method::POST, TOKENS), json!({"name": "other", "role": "admin"})).await;
+    let cousin = created(by(&other, TOKENS), json!({"name": "cousin", "role": "admin"})).await;
+    let child = created(by(&parent, TOKENS), json!({"name": "eccfg on laptop", "ttl": "365d", "role": "admin"})).await;
     let grandchild = created(by(&child, TOKENS), json!({"name": "grandchild", "role": "reader"})).await;
     let join = created(by(&child, "/api/v1/node-tokens"), json!({})).await;
     assert_eq!(grandchild["expires"], parent["expires"]);
@@ -55,20 +57,78 @@ async fn descendants_end_with_their_parent() {
 async fn login_is_no_parent() {
     let server = TestServer::start().await;
     let login = created(server.request(Method::POST, TOKENS), json!({"name": "eccfg on laptop", "ttl": "1h"})).await;
-    let program = created(with(&server, &login, Method::POST, TOKENS), json!({"name": "ci"})).await;
+    let program = created(with(&server, &login, Method::POST, TOKENS), json!({"name": "ci", "role": "admin"})).await;
     assert!(program["expires"].as_str() > login["expires"].as_str());
     let own = format!("{TOKENS}/{}", login["id"].as_str().unwrap());
     assert_eq!(with(&server, &login, Method::DELETE, &own).send().await.unwrap().status(), 204);
-    assert_eq!(server.request(Method::DELETE, &own).send().await.unwrap().status(), 404);
-    revoke(&server, &created(server.request(Method::POST, TOKENS), json!({"name": "other"})).await).await;
+    revoke(&server, &created(server.request(Method::POST, TOKENS), json!({"name": "other", "role": "admin"})).await)
+        .await;
     assert_eq!(status(&server, &program, "whoami").await, 200);
+}
+
+#[tokio::test]
+async fn revoking_a_login_works_after_its_logout() {
+    let server = TestServer::start().await;
+    server.add_account("rita", json!({"role": "reader"})).await;
+    let login = created(server.request(Method::POST, TOKENS), json!({"name": "eccfg on laptop"})).await;
+    let loot = created(with(&server, &login, Method::POST, TOKENS), json!({"name": "loot", "role": "admin"})).await;
+    let own = format!("{TOKENS}/{}", login["id"].as_str().unwrap());
+    assert_eq!(with(&server, &login, Method::DELETE, &own).send().await.unwrap().status(), 204);
+    assert_eq!([status(&server, &login, "whoami").await, status(&server, &loot, "whoami").await], [401, 200]);
+    let listed = server.json(TOKENS).await;
+    assert_eq!(listed[0]["creator"], login["id"]);
+    assert_eq!((&listed[1]["name"], &listed[1]["ended"]), (&json!("eccfg on laptop"), &json!(true)));
+    let as_rita = server.anonymous(Method::DELETE, &own).basic_auth("rita", Some(PASSWORD));
+    assert_eq!(as_rita.send().await.unwrap().status(), 404);
+
+    revoke(&server, &login).await;
+    assert_eq!(status(&server, &loot, "whoami").await, 401);
+    assert_eq!(server.json(TOKENS).await, json!([]));
+}
+
+#[tokio::test]
+async fn administrators_token_needs_a_role_or_limit() {
+    let server = TestServer::start().await;
+    let refused = crate::support::problem(server.post(TOKENS, &json!({"name": "monitor"})).await).await;
+    assert!(refused["status"] == 422 && refused["hint"].to_string().contains("--role reader"), "{refused}");
+    let whole = created(server.request(Method::POST, TOKENS), json!({"name": "job", "role": "admin"})).await;
+    assert_eq!(status(&server, &whole, "users").await, 200);
+    let disguised = with(&server, &whole, Method::POST, TOKENS).json(&json!({"name": "eccfg on laptop"}));
+    assert_eq!(disguised.send().await.unwrap().status(), 422);
+}
+
+#[tokio::test]
+async fn metrics_need_a_token_except_from_loopback() {
+    let server = TestServer::start().await;
+    let may_scrape = async |from: &str, token: Option<&Value>| {
+        let mut request = http::Request::get("/metrics").extension(ConnectionInfo::new(from.parse().unwrap(), None));
+        if let Some(token) = token {
+            request = request.header("authorization", format!("Bearer {}", token["token"].as_str().unwrap()));
+        }
+        let (mut parts, ()) = request.body(()).unwrap().into_parts();
+        server.server.app().authorize_scrape(&mut parts).await.is_ok()
+    };
+    for (from, expected) in [("192.0.2.1:1", false), ("127.0.0.1:1", true), ("[::ffff:127.0.0.1]:1", true)] {
+        assert_eq!(may_scrape(from, None).await, expected, "{from}");
+    }
+    assert!(!server.json("/api/v1/findings?fresh=true").await.to_string().contains("metrics-open"));
+
+    let token = created(server.request(Method::POST, TOKENS), json!({"name": "prometheus", "metrics": true})).await;
+    assert!(may_scrape("192.0.2.1:1", Some(&token)).await);
+    for path in ["nodes", "cluster", "findings", "tokens", "repos/default/head"] {
+        assert_eq!(status(&server, &token, path).await, 403, "{path}");
+    }
+    assert_eq!(status(&server, &token, "users/admin/rights").await, 200);
+    revoke(&server, &token).await;
+    assert!(!may_scrape("192.0.2.1:1", Some(&token)).await);
+    assert_eq!(server.post(TOKENS, &json!({"name": "t", "metrics": true, "role": "admin"})).await.status(), 422);
 }
 
 #[tokio::test]
 async fn login_can_revoke_itself_with_its_tokens() {
     let server = TestServer::start().await;
     let login = created(server.request(Method::POST, TOKENS), json!({"name": "eccfg on ci"})).await;
-    let child = created(with(&server, &login, Method::POST, TOKENS), json!({"name": "job"})).await;
+    let child = created(with(&server, &login, Method::POST, TOKENS), json!({"name": "job", "role": "admin"})).await;
     let own = format!("{TOKENS}/{}?with_created=true", login["id"].as_str().unwrap());
     assert_eq!(with(&server, &login, Method::DELETE, &own).send().await.unwrap().status(), 204);
     assert_eq!(status(&server, &child, "whoami").await, 401);
@@ -80,9 +140,9 @@ async fn revoked_login_ends_its_tokens() {
     let by = |token, path| with(&server, token, Method::POST, path);
     let login = created(server.request(Method::POST, TOKENS), json!({"name": "eccfg on ci"})).await;
     let other = created(server.request(Method::POST, TOKENS), json!({"name": "eccfg on laptop"})).await;
-    let cousin = created(by(&other, TOKENS), json!({"name": "cousin"})).await;
-    let child = created(by(&login, TOKENS), json!({"name": "eccfg on nothing", "ttl": "1h"})).await;
-    let grandchild = created(by(&child, TOKENS), json!({"name": "grandchild"})).await;
+    let cousin = created(by(&other, TOKENS), json!({"name": "cousin", "role": "admin"})).await;
+    let child = created(by(&login, TOKENS), json!({"name": "eccfg on nothing", "ttl": "1h", "role": "admin"})).await;
+    let grandchild = created(by(&child, TOKENS), json!({"name": "grandchild", "role": "admin"})).await;
     let join = created(by(&login, "/api/v1/node-tokens"), json!({})).await;
     assert_eq!(grandchild["expires"], child["expires"], "what a login creates is no login");
 
@@ -124,18 +184,18 @@ async fn token_has_at_most_its_accounts_role() {
 }
 
 #[tokio::test]
-async fn new_password_ends_tokens_on_request() {
+async fn administrators_password_ends_tokens_by_default() {
     let server = TestServer::start().await;
     server.add_account("rita", json!({"role": "reader"})).await;
     let as_rita = |method, path| server.anonymous(method, path).basic_auth("rita", Some(PASSWORD));
-    let foreign = created(server.request(Method::POST, TOKENS), json!({"name": "t"})).await;
-    for request in [
-        as_rita(Method::PUT, "/api/v1/password"),
-        server.request(Method::PUT, "/api/v1/users/rita/password"),
-        server.request(Method::PATCH, "/api/v1/users/rita"),
+    let foreign = created(server.request(Method::POST, TOKENS), json!({"name": "t", "role": "reader"})).await;
+    for (request, by_default) in [
+        (as_rita(Method::PUT, "/api/v1/password"), 200),
+        (server.request(Method::PUT, "/api/v1/users/rita/password"), 401),
+        (server.request(Method::PATCH, "/api/v1/users/rita"), 401),
     ] {
-        let token = created(as_rita(Method::POST, TOKENS), json!({"name": "t"})).await;
-        for (end_tokens, expected) in [(false, 200), (true, 401)] {
+        for (end_tokens, expected) in [(Some(false), 200), (Some(true), 401), (None, by_default)] {
+            let token = created(as_rita(Method::POST, TOKENS), json!({"name": "eccfg on laptop"})).await;
             let body = json!({"password": PASSWORD, "end_tokens": end_tokens});
             assert!(request.try_clone().unwrap().json(&body).send().await.unwrap().status().is_success());
             assert_eq!(status(&server, &token, "whoami").await, expected);
@@ -215,7 +275,7 @@ async fn administrators_list_and_revoke_join_tokens() {
     const JOIN_TOKENS: &str = "/api/v1/node-tokens";
     let server = TestServer::start().await;
     let parse = |token: &Value| token["token"].as_str().unwrap().parse::<ec_daemon::identity::JoinToken>().unwrap();
-    let request = json!({"node": "web1", "client": true, "ttl": "1h"});
+    let request = json!({"node": "web1", "ttl": "1h"});
     let bound = created(server.request(Method::POST, JOIN_TOKENS), request).await;
     let replacing = created(server.request(Method::POST, "/api/v1/nodes/n1/replace"), json!({})).await;
     let entry = |token: &Value, node: &str, admits: &str| {
@@ -232,7 +292,7 @@ async fn administrators_list_and_revoke_join_tokens() {
     let id = parse(&bound).id();
     let path = format!("{JOIN_TOKENS}/{id}");
     server.add_account("carl", json!({"role": "committer", "control": true})).await;
-    let limited = created(server.request(Method::POST, TOKENS), json!({"name": "t", "role": "admin"})).await;
+    let limited = created(server.request(Method::POST, TOKENS), json!({"name": "t", "role": "committer"})).await;
     for (method, path) in [(Method::GET, JOIN_TOKENS), (Method::DELETE, path.as_str())] {
         let as_carl = server.anonymous(method.clone(), path).basic_auth("carl", Some(PASSWORD));
         assert_eq!(as_carl.send().await.unwrap().status(), 403);

@@ -19,7 +19,7 @@ fn main() {
         remote_url: "https://config.test/default.git".into(),
         ca: None,
     };
-    let options = CreateOptions { mounts: vec![mount], ownership: Ownership::default() };
+    let options = CreateOptions { mounts: vec![mount], ownership: Ownership::default(), readers: None };
     let wc = WorkingCopy::create(&temp.path().join("conf"), options).unwrap();
     let all: Vec<(String, String)> = (0..files)
         .map(|i| (format!("default/d{:03}/file-{i:05}.conf", i / 100), format!("key = {i}\n").repeat(20)))

@@ -262,7 +262,8 @@ impl Node {
         let (others, kept) = (urls(&self.servers[1..]), self.dir.join("join-token"));
         // An interrupted join is repeated with the same token.
         if !kept.exists() {
-            let mut token = self.tool(&["eccfg", "node", "token", "--username", "admin", "--password-file"]);
+            let mut token =
+                self.tool(&["eccfg", "node", "token", "--as-server", "--username", "admin", "--password-file"]);
             token.arg(self.first.join("admin-password")).arg("--ca").arg(self.first.join("ca.pem"));
             token.args(server_options(&others));
             let printed = self.retry_until_served(&mut token).await?;

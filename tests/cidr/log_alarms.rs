@@ -172,6 +172,10 @@ fn container_cannot_forge_lines_of_the_host() {
         let entry = json!({ "__CURSOR": format!("s=1;i={number}"), "CONTAINER_NAME": "web", "MESSAGE": message });
         entries += &format!("{entry}\n");
     }
+    // Any user can log an entry that names a container.
+    let access = r#"198.51.100.9 - ann [18/Dec/2026:07:13:43 +0000] "GET / HTTP/1.1" 401 9"#;
+    let entry = json!({ "__CURSOR": "s=1;i=8", "_UID": "65534", "CONTAINER_NAME": "web", "MESSAGE": access });
+    entries += &format!("{entry}\n");
     for origin in [false, true] {
         let top = tempfile::tempdir().unwrap();
         let journalctl = top.path().join("journalctl");
@@ -181,6 +185,7 @@ fn container_cannot_forge_lines_of_the_host() {
         let mut cluster = Lab::new(&["n1"], &logd);
         cluster.start_with("n1", &[("PATH", &format!("{}:/usr/bin:/bin", top.path().display()))]);
         let cidr = "[series.ssh]\nlog = 'system'\nuse = 'sshd'\nalarm = { count = 1 }\n\
+                    [series.nginx]\nlog = 'system'\nuse = 'nginx'\n\
                     [series.web]\nlog = 'system'\npattern = '^denied (?P<ip>.*)'\nalarm = { count = 1 }\n";
         let conf = write_conf(&top, &[("default/cidr.toml", cidr), ("default/logd.toml", &logd)]);
         let mut node = Node::new(top.path(), &conf, "n1");
@@ -188,6 +193,9 @@ fn container_cannot_forge_lines_of_the_host() {
         node.spawn();
         node.wait_for_blocks(&["198.51.100.1/32", "198.51.100.2/32"]);
         assert_eq!(ok(&mut node.cidr(&["count", "all in ssh"])), "1\n");
+        eventually("the user's line is ignored", || {
+            (node.status()["logs"]["nginx"]["wrong_sender"] == 1).then_some(())
+        });
     }
 }
 

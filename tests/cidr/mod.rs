@@ -12,6 +12,7 @@ mod own_address;
 mod protected;
 mod real_programs;
 mod replaced_server;
+mod senders;
 mod shell;
 mod store_dir;
 mod symptoms;

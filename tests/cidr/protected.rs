@@ -11,13 +11,13 @@ use super::{Node, write, write_conf};
 #[test]
 fn private_networks_and_lists_are_protected() {
     let top = tempfile::tempdir().unwrap();
-    let conf = write_conf(&top, &[("default/cidr.toml", "[series.fail.alarm]\n")]);
+    let conf = write_conf(&top, &[("default/cidr.toml", "[series.fail.alarm]\n[blocked]\nblock_private = true\n")]);
     let node = Node::start(top.path(), &conf, "n1");
     node.add("fail 10.99.0.2 5\n");
     node.wait_for_symptoms(&[("private-blocked", "")]);
     assert!(node.finding("private-blocked").unwrap().contains("10.99.0.2/32"));
 
-    write(&conf, "default/cidr.toml", "[series.fail.alarm]\n[blocked]\nnever = ['private', 'cdn']\n");
+    write(&conf, "default/cidr.toml", "[series.fail.alarm]\n[blocked]\nnever = ['cdn']\n");
     node.wait_for_symptoms(&[("never-list-missing", "cdn")]);
     node.add("fail 198.51.100.1 5\n");
     let blocks: Vec<serde_json::Value> = serde_json::from_str(&ok(&mut node.cidr(&["blocks", "--json"]))).unwrap();
@@ -44,7 +44,7 @@ fn later_addresses_of_other_nodes_are_protected() {
         std::fs::write(top.path().join("key"), "5a".repeat(32)).unwrap();
         let alone = "[node.n1]\naddress = '198.18.0.1'\n";
         let both = format!("{alone}[node.n2]\naddress = '198.18.0.2'\nsubcluster = 'edge'\n[node.n3]\n");
-        let settings = "[series.fail.alarm]\n[blocked]\nfirewall = true\n";
+        let settings = "[series.fail.alarm]\n[blocked]\nfirewall = true\nblock_private = true\n";
         let conf = write_conf(&top, &[("n1/cidr.toml", settings), ("global/cluster.toml", &both)]);
         let network = Client::new(9, "198.18.0.2");
         let mut node = Node::start(top.path(), &conf, "n1");

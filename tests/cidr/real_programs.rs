@@ -25,7 +25,7 @@ fn start_cluster(machines: &Machines, names: &[&str], logd: &str, cidr: &str) {
         let begin = if *name == names[0] {
             format!("ecconfigd init {place}")
         } else {
-            let token = machines.run(names[0], "eccfg node token");
+            let token = machines.run(names[0], "eccfg node token --as-server");
             format!("ecconfigd join {place} --server https://{}.example:2027 --token {}", names[0], token.trim())
         };
         machines.run(name, &format!("{SERVE}\n/opt/eccluster install\n{begin}"));
@@ -51,7 +51,7 @@ fn logins_spread_over_three_nodes_are_blocked_everywhere() {
     let (names, machines) = (["n1", "n2", "n3"], Machines::boot(&["n1", "n2", "n3", "client"], PACKAGES));
     let logd = "[log.system]\ninput = \"journald\"\n[log.mail]\ninput = \"file:/var/log/mail.log\"\n";
     let cidr = [series("ssh", "sshd", "system", 3), series("sasl", "postfix-sasl", "mail", 3)].concat();
-    start_cluster(&machines, &names, logd, &format!("{cidr}[blocked]\nfirewall = true"));
+    start_cluster(&machines, &names, logd, &format!("{cidr}[blocked]\nfirewall = true\nblock_private = true"));
     let client = |script: &str| machines.run("client", &format!("{CLIENTS}\n{script}"));
     client(
         "for last in 71 72 73; do ip address add 10.78.0.$last/24 dev eth0; done
@@ -70,6 +70,18 @@ fn logins_spread_over_three_nodes_are_blocked_everywhere() {
           (! nc -z -w 2 -s 10.78.0.$last $node $port || echo $last) &
         done; done; done; wait";
     assert_eq!(client(probes), "73\n".repeat(6));
+
+    // A login on one node spares its client on all.
+    client("ip address add 10.78.0.74/24 dev eth0; ip address add 10.78.0.75/24 dev eth0");
+    machines.run("n1", "echo ann:right | chpasswd");
+    client(
+        "sshpass -P assword -p right ssh -n -b 10.78.0.74 -o StrictHostKeyChecking=no ann@n1 true
+        talk n1 10.78.0.75 143 'a LOGIN ann right' 'b LOGOUT'",
+    );
+    machines.run("n2", "for last in 74 75 76; do cidr add ssh 10.78.0.$last 3; done");
+    for name in names {
+        machines.wait(name, "cidr blocks | grep 10.78.0.76 && ! cidr blocks | grep '10.78.0.7[45]'");
+    }
 
     // Also a daemon that cannot clean up leaves no table.
     machines.run(

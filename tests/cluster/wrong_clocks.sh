@@ -40,9 +40,9 @@ blames() {
 
 tokens_story() {
   local week spare month child join leaked
-  week=$(eccfg token create week --ttl 7d)
-  spare=$(eccfg token create spare --ttl 7d)
-  month=$(eccfg token create month --ttl 45d)
+  week=$(eccfg token create week --role admin --ttl 7d)
+  spare=$(eccfg token create spare --role admin --ttl 7d)
+  month=$(eccfg token create month --role admin --ttl 45d)
   join=$(eccfg node token)
   leaked=$(eccfg node token)
   ask n1 /login -c cookies -H "Origin: $(url n1)" -d username=admin --data-urlencode "password=$ECCFG_PASSWORD" -o /dev/null
@@ -59,7 +59,7 @@ tokens_story() {
   prints 'no unused' eccfg node token list
 
   # By the cluster clock, the parent has 45 days left. By its date it has five.
-  child=$(env -u ECCFG_USERNAME -u ECCFG_PASSWORD ECCFG_TOKEN="$month" "$E" eccfg token create child --ttl 10d)
+  child=$(env -u ECCFG_USERNAME -u ECCFG_PASSWORD ECCFG_TOKEN="$month" "$E" eccfg token create child --role admin --ttl 10d)
   clock n1 +46d
   token_gets 401 "$child"
 
@@ -90,7 +90,7 @@ future_story() {
   backup
   eventually lacks no-backup findings n1
   eccfg silence no-backup --for 2h --reason trial
-  eccfg token create day --ttl 1d >/dev/null
+  eccfg token create day --role admin --ttl 1d >/dev/null
 
   clock n1 +0
   prints '"no-backup".*a wrong clock has dated it' findings n1
@@ -118,7 +118,7 @@ findings_story() {
   for node in n2 n3; do
     clock $node +0
     on $node ecconfigd join --data "$W/$node/data" --node $node --listen "127.0.0.1:200${node#n}" \
-      --server "$(url n1)" --token "$(eccfg node token)"
+      --server "$(url n1)" --token "$(eccfg node token --as-server)"
     serve $node
   done
 

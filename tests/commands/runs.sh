@@ -25,13 +25,15 @@ relays() {
   for name in "$@"; do is "$name" healthy; done
   put default/mail/main one
   put default/services.toml "$(mail_service)" --wait
-  TOKEN=$(eccfg token create tests)
+  TOKEN=$(eccfg token create tests --role admin)
 }
 
 # account NAME OPTION…: adds it, and stores a token.
 account() {
   eccfg user add "$@" --password-stdin <<< 'a long password'
-  ECCFG_USERNAME=$1 ECCFG_PASSWORD='a long password' eccfg token create tests > "$1.token"
+  local role=()
+  if [[ $* = *'--role admin'* ]]; then role=(--role admin); fi
+  ECCFG_USERNAME=$1 ECCFG_PASSWORD='a long password' eccfg token create tests "${role[@]}" > "$1.token"
 }
 as() { TOKEN=$(cat "$1.token") ECCFG_TOKEN=$(cat "$1.token") "${@:2}"; }
 
@@ -120,7 +122,7 @@ control_counts_for_each_declaration() {
 
 on_call_account_runs_only_its_commands() {
   relays a
-  put default/services.toml "$(mail_service)\nflush.allow = ['oncall']" --wait
+  put default/services.toml "$(mail_service)\nflush.allow = ['oncall']\nrestart.allow = ['oncall']" --wait
   eccfg group set oncall --role reader --read 'default:nothing'
   account eve --role reader --read 'default:nothing' --group oncall
   account other --role reader
@@ -129,6 +131,11 @@ on_call_account_runs_only_its_commands() {
   as eve eccfg run mail | lacks hold
   as eve eccfg run mail flush --all | has 'a: 231 mails'
   reloaded a flush
+
+  fails as eve eccfg run mail restart --all --force | has 'eve may not force the restart of mail on a'
+  reloaded a
+  as eve eccfg run mail restart --all
+  reloaded a restart
 
   as other ask flush | has 'status 403'
   fails as other eccfg run mail flush --all | has 'groups in its `allow`: oncall'

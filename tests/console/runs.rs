@@ -43,7 +43,7 @@ fn on_call_account_runs_and_restarts_by_phone() {
         olga.restart_in_turn();
         olga.stop_restart();
         olga.meet_failed_check();
-        olga.start_stopped_service();
+        olga.fail_to_force_a_restart();
     });
 }
 
@@ -123,19 +123,18 @@ impl OnCall<'_> {
         self.machines.run("web1", "rm /run/broken");
     }
 
-    fn start_stopped_service(&self) {
+    fn fail_to_force_a_restart(&self) {
         self.machines.run("web2", "systemctl stop shop");
         let before = self.invocations();
         self.open_form("restart");
         self.browser.tab_to("Nodes");
         self.browser.press("web2");
-        self.browser.tab_to("Also start a stopped service, and load edits by hand");
+        self.browser.tab_to("Also start a stopped service, and load edits by hand. This needs the permission control.");
         self.browser.press(" ");
         self.check();
         self.browser.choose("Run");
-        self.browser.agree();
-        self.browser.wait_for("Done: web2");
-        assert_eq!(self.restarted_since(&before), ["web2"]);
+        self.browser.wait_for("may not force the restart of shop on web2");
+        assert_eq!(self.restarted_since(&before), [] as [&str; 0]);
     }
 
     /// Begins a restart that waits on the first node. Returns the invocations before it.

@@ -178,10 +178,7 @@ fn closed_port_is_one_message_and_outlasts_death() {
         }
         let message = wait_for(&mut fleet, "node-silent", false);
         let remedy = message["data"]["finding"]["remedy"].as_str().unwrap();
-        assert!(
-            remedy.contains("`eccfg node token --client --node mx`") && !remedy.contains("node remove"),
-            "{remedy}"
-        );
+        assert!(remedy.contains("`eccfg node token --node mx`") && !remedy.contains("node remove"), "{remedy}");
         assert_eq!(codes(&fleet), ["no-backup", "node-silent"]);
         // This message begins later than an end would have.
         fleet.sh("touch web/dead");

@@ -82,7 +82,8 @@ impl Fleet {
 
     fn add_server(&mut self, number: usize) {
         let node = format!("n{number}");
-        let verb = if number == 1 { "init" } else { "join --server $ECCFG_SERVER --token $(eccfg node token)" };
+        let verb =
+            if number == 1 { "init" } else { "join --server $ECCFG_SERVER --token $(eccfg node token --as-server)" };
         let options = format!("--data {node}/ecconfigd --node {node} --listen 127.0.0.{number}:2027");
         self.sh(&format!("mkdir -p {node}/etc; ECCLUSTER_CONFIG=$PWD/{node}/etc $E ecconfigd {verb} {options}"));
         let initial = fs::read_to_string(self.path(&format!("{node}/ecconfigd/ecconfigd.toml"))).unwrap();

@@ -20,7 +20,7 @@ fn pipe(command: &mut Command, input: &str) -> Output {
 fn token_logs_in_until_revoked() {
     let server = Server::start();
     let mut session = Session::new(&server);
-    let token = ok(&mut session.command(&["token", "create", "backup job", "--ttl", "30d"]));
+    let token = ok(&mut session.command(&["token", "create", "backup job", "--role", "admin", "--ttl", "30d"]));
     assert_eq!(token, format!("{}\n", token.trim()), "the output is the token alone");
     session.edit("token", &token);
     let with_token = |session: &Session<'_>, args: &[&str]| {
@@ -125,20 +125,48 @@ fn bound_token_enrolls_only_its_node() {
 }
 
 #[test]
-fn unlimited_tokens_are_named_and_offered_to_end() {
+fn own_password_offers_to_end_tokens() {
     let server = Server::start();
     let mut session = Session::new(&server);
-    for (limits, is_unlimited) in [(&[][..], true), (&["--read", "default:web"], false)] {
-        let output = session.command(&["token", "create", "job"]).args(limits).output().expect("eccfg runs");
-        assert_eq!(String::from_utf8_lossy(&output.stderr).contains("has no limits"), is_unlimited, "{output:?}");
+    assert!(fails(&mut session.command(&["token", "create", "job"])).contains("needs a role or another limit"));
+    for limit in [["--role", "admin"], ["--read", "default:web"]] {
+        ok(session.command(&["token", "create", "job"]).args(limit));
     }
     let password = std::fs::read_to_string(server.password_file()).expect("init wrote it").trim().to_owned();
-    let piped = pipe(&mut session.command(&["user", "set", "admin", "--password-stdin"]), &password);
+    let piped = pipe(&mut session.command(&["password", "--password-stdin"]), &password);
     assert!(String::from_utf8_lossy(&piped.stderr).contains("--end-tokens"), "{piped:?}");
     for (answer, stay) in [("n", true), ("y", false)] {
         assert_eq!(session.run_on_terminal("", &["password"], &["admin", &password, &password, &password, answer]), 0);
         let listed = ok(&mut session.command(&["token", "list"]));
         assert_eq!(["unlimited", "reader: read default:web"].map(|text| listed.contains(text)), [stay; 2], "{listed}");
+    }
+}
+
+#[test]
+fn ended_tokens_of_programs_are_named() {
+    let server = Server::start();
+    let session = Session::new(&server);
+    let run = |line: &str| {
+        let mut command = session.command(&line.split(' ').collect::<Vec<_>>());
+        let output = if line.contains("stdin") {
+            pipe(&mut command, "a-long-password\n")
+        } else {
+            command.output().expect("eccfg runs")
+        };
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
+    };
+    run("user add bob --role reader --password-stdin");
+    std::fs::write(session.dir().join("bob"), "a-long-password\n").expect("a file");
+    for (ending, is_ended) in [
+        ("user set bob --password-stdin", true),
+        ("user set bob --password-stdin --keep-tokens", false),
+        ("user remove bob", true),
+    ] {
+        assert!(run("--username bob --password-file bob token create renewal").contains("has no limits"));
+        assert!(run("user made bob").contains("token  renewal ("));
+        assert_eq!(run(ending).contains("the token renewal ("), is_ended, "{ending}");
+        assert_eq!(run("token list").contains("renewal"), !is_ended, "{ending}");
     }
 }
 

@@ -160,7 +160,7 @@ fn commit_may_be_as_large_as_a_push() {
     let mut session = Session::new(&server);
     session.checkout("conf");
     for (name, byte) in [("a", 1u8), ("b", 2), ("c", 3)] {
-        write(session.dir(), &format!("conf/default/{name}.bin"), vec![byte; 40 << 20]);
+        write(session.dir(), &format!("conf/default/{name}.bin"), binary(byte, 40 << 20));
     }
     session.edit("conf/global/small.txt", "small\n");
     session.run("conf", &["commit", "--add-all", "-m", "120 MiB"]);
@@ -168,7 +168,7 @@ fn commit_may_be_as_large_as_a_push() {
     let stored = ok(&mut session.command(&["log", "--repo", "default", "-n", "1", "--json"]));
     assert!(stored.contains("120 MiB"), "{stored}");
     session.comment("over a limit: the path, the limit, its setting and the way out");
-    write(session.dir(), "conf/default/large.bin", vec![4u8; 70 << 20]);
+    write(session.dir(), "conf/default/large.bin", binary(4, 70 << 20));
     session.run("conf", &["validate"]);
     session.run("conf", &["commit", "--add-all", "-m", "too large"]);
     std::fs::remove_file(session.dir().join("conf/default/large.bin")).expect("it exists");
@@ -179,12 +179,12 @@ fn commit_may_be_as_large_as_a_push() {
     std::fs::write(&settings, format!("{listen}\n[limits]\npush_size = \"3MiB\"\n")).expect("a file");
     server.kill();
     server.run();
-    write(session.dir(), "conf/default/d.bin", vec![5u8; 48 << 20]);
+    write(session.dir(), "conf/default/d.bin", binary(5, 48 << 20));
     for number in 0..4 {
         write(session.dir(), &format!("conf/default/noise/{number}"), noise(number, 1 << 20));
     }
     session.run("conf", &["commit", "--add-all", "-m", "52 MiB"]);
-    write(session.dir(), "conf/default/d.bin", vec![6u8; 48 << 20]);
+    write(session.dir(), "conf/default/d.bin", binary(6, 48 << 20));
     write(session.dir(), "conf/default/noise/large", noise(6, 4 << 20));
     session.run("conf", &["commit", "--add-all", "-m", "more than a push"]);
     insta::assert_snapshot!(session.transcript());
@@ -291,4 +291,11 @@ fn node_names_may_have_dots() {
     let listed = ok(&mut session.command(&["node", "list", "--json"]));
     assert!(listed.contains("\"web4.example.com\""), "{listed}");
     insta::assert_snapshot!(session.transcript());
+}
+
+/// The gate searches text for passwords, which is slow without optimisation. A zero marks the file as binary.
+fn binary(byte: u8, size_bytes: usize) -> Vec<u8> {
+    let mut data = vec![byte; size_bytes];
+    data[0] = 0;
+    data
 }

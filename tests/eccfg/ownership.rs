@@ -48,6 +48,9 @@ fn bootstrap(changes_owner: bool) -> String {
 
     // Updates do the same for new files and directories. Executable files stay executable.
     session.checkout("b");
+    for closed in ["b", ".b.eccfg"] {
+        assert_eq!(ownership(&session.dir().join(closed)).2 & 0o027, 0, "{closed} is closed by default");
+    }
     std::fs::create_dir(session.dir().join("b/default/new")).expect("a directory");
     std::fs::write(session.dir().join("b/default/new/hook"), "#!/bin/sh\n").expect("a file");
     std::fs::set_permissions(session.dir().join("b/default/new/hook"), Permissions::from_mode(0o755)).expect("a mode");

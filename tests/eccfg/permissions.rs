@@ -95,7 +95,7 @@ fn exported_log_is_verified_without_a_server() {
         command.env_remove("ECCFG_SERVER").env_remove("ECCFG_CA");
         command.output().expect("eccfg runs")
     };
-    ok(&mut session.command(&["token", "create", "one"]));
+    ok(&mut session.command(&["token", "create", "one", "--role", "reader"]));
     let log = ok(&mut session.command(&["audit", "verify"]));
     assert!(log.starts_with("Entries 1 to ") && log.contains(" are intact\nHash of the last one: "), "{log}");
     ok(&mut session.command(&["audit", "export", "log.jsonl"]));

@@ -19,7 +19,7 @@ fn filtered_enrolment_names_port_and_profiles() {
     in_own_network(|| {
         let server = Server::start();
         let dir = tempfile::tempdir().unwrap();
-        let token = ok(server.eccfg(dir.path()).env_remove("ECCFG_WC").args(["node", "token"]));
+        let token = ok(server.eccfg(dir.path()).env_remove("ECCFG_WC").args(["node", "token", "--as-server"]));
         let command = |words: &str, url: &str| {
             let mut command = eccluster(dir.path());
             command.current_dir(dir.path()).args(words.split(' ')).args(["--server", url, "--token", token.trim()]);

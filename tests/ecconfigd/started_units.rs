@@ -68,7 +68,7 @@ fn failed_units_are_not_reported_as_started() {
     machines.run("n2", "systemctl unmask eccfg-agent; rm -r /etc/eccluster/identity /etc/eccluster/boot.toml");
     override_unit(&machines, "n2", "ecconfigd", FAILS_TO_START);
     override_unit(&machines, "n2", "eccfg-agent", FAILS_TO_START);
-    let token = machines.run("n1", "eccfg node token");
+    let token = machines.run("n1", "eccfg node token --as-server");
     let join = "ecconfigd join --json --data /var/lib/eccluster/ecconfigd --node n2 --listen n2.example:2027";
     let output = failing(&machines, "n2", &format!("{join} {server} --token {}", token.trim()));
     let report: serde_json::Value = serde_json::from_str(&output).unwrap();

@@ -165,7 +165,7 @@ fn logout_ends_only_a_login() {
     assert!(fails(&mut login).contains("without a login"), "without a provider, it needs a password");
     login.args(["--username", "admin", "--password-file"]).arg(server.password_file());
     ok(&mut login);
-    let of_program = ok(&mut laptop.eccfg("token create job"));
+    let of_program = ok(&mut laptop.eccfg("token create job --role admin"));
     std::fs::copy(laptop.token_file(), laptop.home.path().join("copy")).unwrap();
     assert_eq!(ok(&mut laptop.eccfg("logout")), "Logged out\n");
     assert!(!laptop.token_file().exists());

@@ -5,7 +5,8 @@ use std::process::Command;
 use lab::{eventually, fails, ok};
 use serde_json::{Value, json};
 
-use super::scripted::Answer;
+use super::findings::reload;
+use super::scripted::{Answer, Scripted};
 use super::site::{Laptop, Site, single_spaced};
 
 fn with_password(mut command: Command, site: &Site) -> Command {
@@ -59,7 +60,7 @@ fn only_mappings_give_permissions() {
     assert!(fails(&mut with_password(site.admin_command("user set ann@sso"), &site)).contains("has no password"));
     assert!(fails(&mut as_local(&site, "ann@sso", "user show")).contains("wrong user"));
     assert!(fails(&mut site.admin_command("provider map --claim x --group typo")).contains("no group typo"));
-    let limited = site.admin("token create job --role admin");
+    let limited = site.admin("token create job --role committer");
     let mut map = Laptop::new().eccfg(&format!("provider map --claim x --admin --server {} --ca", site.server.url()));
     map.arg(site.server.ca()).env("ECCFG_TOKEN", limited).current_dir(site.server.dir.path());
     assert!(fails(&mut map).contains("may not manage"));
@@ -120,10 +121,13 @@ fn tokens_end_with_their_login() {
     site.admin("provider map --claim ops --admin");
     let ann = || Answer::about("ann", &["ops"]);
     let mut browser = site.login(ann());
-    assert_eq!(browser.post_json("/api/v1/tokens", &json!({ "name": "of-session", "ttl": "90d" })).status, 201);
+    assert_eq!(
+        browser.post_json("/api/v1/tokens", &json!({ "name": "of-session", "role": "admin", "ttl": "90d" })).status,
+        201
+    );
     assert_eq!(browser.post_json("/api/v1/node-tokens", &json!({})).status, 201);
     let laptop = site.laptop(ann());
-    assert_warns(laptop.eccfg("token create of-laptop --ttl 90d"), "despite --ttl, this token ends at 20");
+    assert_warns(laptop.eccfg("token create of-laptop --role admin --ttl 90d"), "despite --ttl, this token ends at 20");
     ok(&mut laptop.eccfg("node token"));
     let join_tokens = || site.admin("node token list").matches("ann@sso").count();
     assert_eq!(join_tokens(), 2);
@@ -169,7 +173,7 @@ fn tokens_end_with_their_login() {
 
     // A replaced password is listed until its tokens have ended.
     ok(&mut as_local(&site, "job", "token create old"));
-    ok(&mut with_password(site.admin_command("user set job"), &site));
+    ok(&mut with_password(site.admin_command("user set job --keep-tokens"), &site));
     assert_eq!(site.admin("user made ann@sso"), made);
     site.admin("user set job --end-tokens");
     ok(&mut as_local(&site, "job", "token create new"));
@@ -194,12 +198,20 @@ fn only_listed_accounts_keep_password_logins() {
 
     browser.post("/login", FORM);
     ok(&mut as_local(&site, "bob", "login"));
-    ok(&mut as_local(&site, "bob", "token create of-program"));
-    assert!(fails(&mut site.admin_command("provider passwords --only admin bbo")).contains("no local account bbo"));
-    assert!(fails(&mut site.admin_command("provider passwords --only job")).contains("an administrator must keep"));
+    ok(&mut as_local(&site, "bob", "token create of-program --role reader"));
+    for (options, refusal) in [
+        ("admin bbo --end-tokens", "no local account bbo"),
+        ("job --end-tokens", "an administrator must keep"),
+        ("admin job", "have tokens: of-program ("),
+    ] {
+        assert!(fails(&mut site.admin_command(&format!("provider passwords --only {options}"))).contains(refusal));
+    }
     assert_eq!(browser.whoami().as_deref(), Some("bob admin"));
 
-    assert_warns(site.admin_command("provider passwords --only admin job"), "may not log in with a password: bob\n");
+    assert_warns(
+        site.admin_command("provider passwords --only admin job --keep-tokens"),
+        "may not log in with a password: bob\n",
+    );
     assert!(site.admin("audit list --action password").contains("password.allow done: admin, job"));
     assert!(fails(&mut as_local(&site, "bob", "user list")).contains("only some accounts may log in with a password"));
     assert_eq!(site.visitor().post("/login", FORM).status, 401);
@@ -223,6 +235,31 @@ fn only_listed_accounts_keep_password_logins() {
     site.admin("provider passwords --all");
     ok(&mut as_local(&site, "bob", "user list"));
     assert_eq!(browser.whoami(), None);
+    site.admin("provider passwords --only admin --end-tokens");
+    assert!(!site.admin("token list").contains("of-program"));
+}
+
+#[test]
+fn another_provider_inherits_no_mapping() {
+    let mut site = Site::start("");
+    site.admin("provider map --claim ops --admin");
+    site.login(Answer::about("ann", &["web-team"]));
+
+    let old = site.provider.settings();
+    site.provider = Scripted::start();
+    let new = site.provider.settings();
+    let settings = std::fs::read_to_string(site.server.data().join("ecconfigd.toml")).unwrap();
+    let settings = settings.replace(&old.issuer, &new.issuer);
+    reload(&site, &settings.replace(old.ca.to_str().unwrap(), new.ca.to_str().unwrap()));
+    eventually("the server uses the new provider", || {
+        site.visitor().get("/login/provider").location.starts_with(&new.issuer).then_some(())
+    });
+
+    let (mut eve, page) = site.try_login(Answer::about("eve", &["ops"]));
+    assert!(page.status == 403 && page.text.contains("claim ops is mapped for"), "{}", page.text);
+    assert_eq!(eve.whoami(), None);
+    site.admin("provider map --claim web-team --group web");
+    assert_eq!(site.login(Answer::about("eve", &["web-team", "ops"])).whoami().as_deref(), Some("eve@sso reader"));
 }
 
 #[test]
@@ -237,7 +274,7 @@ fn auditor_lists_access_and_changes_nothing() {
     let site = Site::start("");
     site.admin("group set readers --role reader");
     site.admin("provider map --claim audit --group readers");
-    site.admin("token create job");
+    site.admin("token create job --role reader");
     let laptop = site.laptop(Answer::about("aud", &["audit"]));
     assert!(fails(&mut laptop.eccfg("user list")).contains("may not"));
     site.admin("user set aud@sso --audit");

@@ -47,7 +47,7 @@ impl Records {
         assert_eq!(browser.post_json("/api/v1/users/job", &job).status, 201);
         ok(&mut laptop.eccfg("user set job --files-only"));
         // The login's own use would be recorded anew after a loss.
-        let token = ok(&mut laptop.eccfg("token create used-once"));
+        let token = ok(&mut laptop.eccfg("token create used-once --role admin"));
         ok(laptop.eccfg("provider passwords --only admin").env("ECCFG_TOKEN", token));
         eventually("both uses are on record", || {
             (ok(&mut laptop.eccfg("token list --json")).matches("last_used").count() == 2).then_some(())

@@ -176,6 +176,6 @@ secret_names_nodes_without_approval() {
   eccfg secret set two --generate --service web --node bound 2>&1 | fails grep approve
   eccfg node approve b
   eccfg secret set one --generate 2>&1 | has 'run `eccfg node approve c`'
-  (! eccfg node replace b) 2>&1 | has 'run `eccfg node token --client --node b`'
+  (! eccfg node replace b) 2>&1 | has 'run `eccfg node token --node b`'
   (! eccfg secret set one /etc/key) 2>&1 | has 'write NAME=FILE'
 }

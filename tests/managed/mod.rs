@@ -103,6 +103,10 @@ stories! {
     secret_names_nodes_without_approval,
     node_removes_itself_and_no_other,
     replaced_or_cut_off_machine_leaves_alone,
+    #[ignore = "release tier"]
+    leave_keeps_only_files_that_are_needed,
+    #[ignore = "release tier"]
+    working_copy_closes_unless_it_is_needed_open,
     only_managed_nodes_follow_the_layers,
     gate_names_mistakes_of_declarations,
     #[ignore = "release tier"]
@@ -478,6 +482,12 @@ fn upgraded_agent_waits_for_its_servers() {
 #[ignore = "release tier"]
 fn upgraded_server_lists_old_programs() {
     play_upgrade("upgraded_server_lists_old_programs");
+}
+
+#[test]
+#[ignore = "release tier"]
+fn upgraded_agent_closes_its_working_copy() {
+    play_upgrade("upgraded_agent_closes_its_working_copy");
 }
 
 fn play_upgrade(story: &str) {

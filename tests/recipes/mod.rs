@@ -178,10 +178,9 @@ fn own_quadlets_need_control_like_own_units() {
         let services = NodeServices::load(&files, &SearchPath::of_node("n1", &[]), &[]).unwrap();
         assert!(services.entries["own"].service.runs_commands, "{directory}");
 
-        // In `agent.toml`, the operator has to mark the service.
         let local = format!("[[service]]\nname = 'own'\n{install}");
         let agent = parse_local::<Agent>("agent.toml", local.as_bytes()).unwrap();
-        assert!(!agent.services[0].runs_commands, "{directory}");
+        assert!(agent.services[0].runs_commands, "{directory}");
     }
 }
 

@@ -39,6 +39,7 @@ configure() {
     cat >"$1/etc/agent.toml" <<END
 [[service]]
 name = "app"
+runs_commands = false
 install = [{ from = "app", to = "$W/$1/app"${2:-} }]
 check = ["sh", "-c", "cat $W/$1/app/*; cut -c 3-14 $W/$1/app/*; ! grep -rq broken $W/$1/app"]
 reload = ["true"]

@@ -49,10 +49,21 @@ as_dev put default/app/motd.j2 '{{ banner }}:{{ port }}'
 refuses control as_dev variables 2 '"{{ db_password }}"'
 refuses control as_dev put default/app/motd.j2 '{{ db_password }}'
 refuses control as_dev put default/app/motd.j2 '{{ vars["db_" ~ "password"] }}'
-refuses control as_dev put web/vars.toml 'db_password = "mine"'
+refuses control as_dev put web/vars.toml 'db_password = "changeme"'
 refuses control as_dev put later/vars.yml 'banner: "{{ db_password }}"'
 refuses control as_dev put later/app/motd.j2 '{{ db_password }}'
 refuses control as_dev put later/app/site.key.j2 'key {{ item.key }}'
+
+# Every user can read the settings of a unit.
+refuses "EnvironmentFile= or LoadCredential=" put later/app/a.service.j2 $'[Service]\nEnvironment=A={{ secret("db") }}'
+refuses "this unit has a secret" put default/app/a.service.j2 $'[Service]\nEnvironment=A={{ db_password }}'
+put default/app/a.service.j2 $'[Service]\nEnvironment=A={{ banner }}'
+refuses "this unit has a secret" variables 2 '"{{ db_password }}"'
+
+# A line that was committed before a node got it is a finding.
+put later/app/b.service.j2 $'[Service]\nEnvironment=A={{ db_password }}'
+join_group web later
+eventually prints "default has a unit with a secret in later/app/b.service.j2" eccfg doctor
 
 # A rotation reaches the file, and the former value leaves.
 store db rotated-Ga15pZe --wait

@@ -26,8 +26,9 @@ printf '\nparsed: "{{ json | from_yaml }}"\n' >>old/host_vars/db.yml
 
 eccfg bootstrap --clustername default --wc wc
 cp wc/web/vars.yml old/host_vars/web.yml
+echo 'api_password: fifth-Jw63dPa' >old/group_vars/all.yml
 import() { eccfg import --force --wc wc --ansible old "$@"; }
-refuses "would then be wrong: password" import
+refuses "would then be wrong: api_password, password" import
 echo other >wrong
 refuses "vault.yml: ansible-vault cannot decrypt" import --vault-password-file wrong --vault-service app
 refuses "need a service" import --vault-password-file password
@@ -38,6 +39,8 @@ grep -q 'Differences from ansible-inventory: 0' imported
 grep -q 'vault.yml: json has text that Ansible turns into a list' imported
 grep -q 'db.yml: table contains a !vault value' imported
 test ! -e old/ansible.log
+grep -q 'default/vars.yml:.* this is a password.*eccfg secret set api-password' imported
+sed -i 's/fifth-Jw63dPa/changeme/' wc/default/vars.yml
 grep -qx 'nodes = \["db"\]' wc/.secrets/data.password.ref.toml
 grep -qx 'nodes = \["db", "spare"\]' wc/.secrets/data.login.keys.0.ref.toml
 grep -qx 'nodes = \["spare"\]' wc/.secrets/spare.password.ref.toml

@@ -62,4 +62,4 @@ cmp new.pem mx1/postfix/mail.pem
 has mx1/postfix/sasl_passwd '[smtp.example.com]:587 relay:Cz6 guide Wo28'
 says 600 stat -c %a mx1/postfix/mail.key
 refuses "no secret srs-key" eccfg secret list srs-key
-says "private key.*eccfg secret set" eccfg put mail.key default/mistake.key
+refuses "this is a private key" eccfg put mail.key default/mistake.key

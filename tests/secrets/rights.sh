@@ -64,5 +64,5 @@ stop web
 eccfg node remove web
 enroll web
 says "node approve" fetch web pw "$(version pw)"
-on server ecconfigd join --data "$W/server/data" --node web --listen 127.0.0.1:2002 --server $FIRST --learner --token "$(eccfg node token --node web)"
-says "node approve" fetch web pw "$(version pw)"
+on server ecconfigd join --data "$W/server/data" --node web --listen 127.0.0.1:2002 --server $FIRST --learner --token "$(eccfg node token --as-server --node web)"
+says "not among the newest" fetch web pw "$(version pw)"

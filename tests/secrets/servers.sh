@@ -1,6 +1,6 @@
 # The key follows the vote, and is in backups.
 VALUE=Ml2-replicated-Ay95r LEARNER=https://127.0.0.1:2002
-on n2 ecconfigd join --data "$W/n2/data" --node n2 --listen 127.0.0.1:2002 --server $FIRST --token "$(eccfg node token)" --learner
+on n2 ecconfigd join --data "$W/n2/data" --node n2 --listen 127.0.0.1:2002 --server $FIRST --token "$(eccfg node token --as-server)" --learner
 serve n2
 
 # Clients that were given only the learner find a voter.

@@ -87,7 +87,7 @@ stories! {
     absent_canary_does_not_stop_the_rings,
     files_only_account_previews_and_asks_no_node,
     private_key_is_concealed_and_refused,
-    new_subcluster_refuses_keys_like_global,
+    only_new_passwords_are_refused,
     filtered_file_is_refused,
     markdown_fits_and_names_omissions,
     unread_layer_counts_only_after_service,

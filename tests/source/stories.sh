@@ -31,7 +31,7 @@ differs() { { eccfg doctor --json || :; } | has source-differs; }
 # A second server at $FOLLOWER. It has no vote, so it never leads.
 follower() {
   local token
-  token=$(eccfg node token)
+  token=$(eccfg node token --as-server)
   local n2=(env "ECCLUSTER_CONFIG=$D/n2/etc" "ECCLUSTER_RUN=$D/n2/run" "$E" ecconfigd)
   "${n2[@]}" join --data n2/data --node n2 --listen "$FOLLOWER" --server "https://$LISTEN" --token "$token" --learner
   "${n2[@]}" run --data n2/data >> n2/log 2>&1 &

@@ -7,7 +7,7 @@ at() { GIT_COMMITTER_DATE="2020-01-01T10:$1:00Z" "${@:2}"; }
 status_of() { "$@" > said 2>&1 && echo 0 || echo $?; }
 
 # new_token NAME [OPTION…]: writes a token of admin to NAME.token.
-new_token() { eccfg token create "$@" > "$1.token"; }
+new_token() { eccfg token create "$@" --role admin > "$1.token"; }
 
 dry_run() { eccfg deploy project --repo default --dry-run "$@"; }
 
@@ -160,14 +160,16 @@ key() {
 }
 
 # is_concealed: standard input has the placeholder of a key, and no data of one.
-is_concealed() { cat > shown; has '<private key ' < shown; fails grep -E 'AAAAAA|BBBBBB' shown; }
+is_concealed() { cat > shown; has '<private key ' < shown; fails grep -E 'AAAAAA|BBBBBB|DDDDDD' shown; }
 
 private_key_is_concealed_and_refused() {
   web_and_mail
+  fails put default/web/old.pem "$(key A)" | has 'this is a private key'
+  put .gate.toml 'private_keys = "note"'
   put default/web/old.pem "$(key A)" 2>&1 | has 'this is a private key'
   project
   deploy
-  write .gate.toml 'private_keys = "refuse"'
+  write .gate.toml 'skip_syntax = []'
   write default/web/old.pem "$(key A; echo '# a comment')"
   save Refusing
   dry_run | is_concealed
@@ -177,7 +179,7 @@ private_key_is_concealed_and_refused() {
   save Mistake
   fails dry_run | has 'default/web/new.pem:2: this is a private key'
   fails deploy --force | has allow_private_keys
-  write .gate.toml $'private_keys = "refuse"\nallow_private_keys = ["default/web/new.*"]'
+  write .gate.toml 'allow_private_keys = ["default/web/new.*"]'
   save Allowed
   for format in --markdown --json; do dry_run $format | is_concealed; done
   deploy
@@ -185,12 +187,12 @@ private_key_is_concealed_and_refused() {
 
   # The other previews, for a key that replaces one.
   eccfg bootstrap --clustername default --wc me
-  key B > me/default/web/old.pem
+  key D > me/default/web/old.pem
   eccfg diff --rendered --wc me | is_concealed
   eccfg render web/old.pem --node a --wc me | is_concealed
   fails eccfg validate --wc me | has allow_private_keys
   fails eccfg commit --wc me -m Replace | has allow_private_keys
-  change="{\"path\": \"default/web/old.pem\", \"content\": \"$(key B | sed 's/$/\\n/' | tr -d '\n')\"}"
+  change="{\"path\": \"default/web/old.pem\", \"content\": \"$(key D | sed 's/$/\\n/' | tr -d '\n')\"}"
   curl --silent --show-error --fail --cacert "$ECCFG_CA" --user "admin:$(cat n1/data/admin-password)" \
     --json "{\"base\": $(revision | tr -d r), \"message\": \"m\", \"changes\": [$change]}" \
     "https://$LISTEN/api/v1/repos/default/dry-run?node=a" | is_concealed
@@ -221,19 +223,49 @@ private_key_is_concealed_and_refused() {
   has AAAAAA < a/web/old.pem
 }
 
-new_subcluster_refuses_keys_like_global() {
-  server
-  put global/.gate.toml 'private_keys = "refuse"'
-  eccfg subcluster create staging
+only_new_passwords_are_refused() {
+  local old='password = first-Qx81mZt' new='password = second-Lp40cWe'
+  reported() { { eccfg doctor || :; } | grep -o 'has a password or a private key in .*' || :; }
+  web_and_mail
+  fails put default/web/db.conf "$old" > said
+  has 'default/web/db.conf:1: this is a password' < said
+  has 'eccfg secret set web-password --service web --group all' < said
+  fails grep Qx81mZt said
+
+  # A line from before the refusal is a finding. It may be edited around, moved and restored.
+  put .gate.toml 'passwords = "note"' 2>&1 | has 'no longer refuses passwords'
+  put default/web/db.conf "$old" 2>&1 | has 'this is a password'
+  put .gate.toml 'allow_passwords = ["default/mail/*"]'
+  eventually 'reported | has default/web/db.conf:1'
+  put default/web/db.conf "port = 1\n  $old"
+  fails put default/web/db.conf "$old\n$new" | has db.conf:2:
+  put default/web/db.conf 'port = 2'
+  eventually 'test -z "$(reported)"'
+  revert "$(revision)"
+  put default/web/db.conf 'port = 3'
+  put global/db.conf "$old"
+
+  # An account cannot test its guesses of a file that it may not read.
+  echo a-long-password | eccfg user add guesser --role committer --path default:notes --read default:notes --password-stdin
+  echo "$old" > guess
+  ECCFG_USERNAME=guesser ECCFG_PASSWORD=a-long-password fails eccfg put guess notes/guess -m Guess | has 'this is a password'
+
+  # A push brings its whole history.
   set_up_git
-  git init --quiet project
-  write .gate.toml 'private_keys = "refuse"'
-  save First
-  eccfg deploy project --repo staging --force --dry-run > said
-  fails grep gate.toml said
-  write .gate.toml 'skip_syntax = []'
-  save Second
-  eccfg deploy project --repo staging --force 2>&1 | has 'no longer refuses private keys'
+  git clone --quiet https://admin@n1.example:2027/default.git clone
+  echo "$new" > clone/default/web/db.conf
+  git -C clone commit --quiet --all -m Password
+  git -C clone revert --no-edit HEAD
+  fails git -C clone push | has 'a later deletion leaves it in the history'
+
+  # The file stays on its machine, and the hint says how to adopt it.
+  eccfg wait
+  echo "$new" > a/web/db.conf
+  eccfg adopt web --node a --dry-run 2>&1 | has 'refuse this line if it is new: default/web/db.conf:1'
+  fails eccfg adopt web --node a > said
+  has 'rename the file to default/web/db.conf.j2' < said
+  has 'copy it to default/web/db.conf in your working copy' < said
+  put default/mail/db.conf "$new" --no-wait 2>&1 | fails grep 'this is a password'
 }
 
 filtered_file_is_refused() {

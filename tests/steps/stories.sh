@@ -12,7 +12,7 @@ commands_show_and_revert_the_step() {
   export GIT_SSL_CAINFO=$ECCFG_CA GIT_CONFIG_NOSYSTEM=1 GIT_CONFIG_GLOBAL=$D/gitconfig
   git config --global user.name Ann
   git config --global user.email ann@example.org
-  git clone -q "https://token:$(eccfg token create git)@$LISTEN/default.git" clone
+  git clone -q "https://token:$(eccfg token create git --role admin)@$LISTEN/default.git" clone
 
   # The colleague is faster, so the push has a merge.
   put default/app/theirs theirs
@@ -53,7 +53,7 @@ set_up_git() {
   export GIT_SSL_CAINFO=$ECCFG_CA GIT_CONFIG_NOSYSTEM=1 GIT_CONFIG_GLOBAL=$D/gitconfig
   git config --global user.name Ann
   git config --global user.email ann@example.org
-  git config --global credential.helper "!printf 'username=token\npassword=%s\n' $(eccfg token create git); :"
+  git config --global credential.helper "!printf 'username=token\npassword=%s\n' $(eccfg token create git --role admin); :"
 }
 
 eccfg_follows_git_pull_and_push() {

@@ -94,7 +94,7 @@ first_server() {
 # join MACHINE [OPTION…]
 join() {
   on "$1" "$E" ecconfigd join --data "$D/$1/server" --node "$1" --listen 0.0.0.0:2027 --advertise "$(address "$1"):2027" \
-    --server "$(url n1)" --token "$(eccfg node token --node "$1")" "${@:2}"
+    --server "$(url n1)" --token "$(eccfg node token --as-server --node "$1")" "${@:2}"
   start server "$1"
   ready "$1"
 }

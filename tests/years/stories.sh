@@ -45,7 +45,7 @@ new_ca_keeps_secrets_and_ends_credentials() {
   nodes a1
   secret_service a1
   local token history
-  token=$(eccfg -q token create job)
+  token=$(eccfg -q token create job --role admin)
   history=$(eccfg log --repo default)
   back_up stolen.age
   power_off n1 a1
@@ -171,7 +171,7 @@ cluster_lives_through_its_years() {
   start agent a4
   eventually "eccfg cluster rotate-ca | has 'All nodes have it'"
   back_up middle.age
-  eccfg token create job
+  eccfg token create job --role admin
   eccfg cluster rotate-ca --finish > desk/finished
   has 'default:password' < desk/finished
   has ' of admin' < desk/finished

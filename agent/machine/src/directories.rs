@@ -22,7 +22,7 @@ const FLAGS: OFlags = OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::NOFO
 pub fn provide(directory: &Directory) -> Result<(), Obstacle> {
     let failed = |why: &dyn std::fmt::Display| Obstacle::refused(format!("{}: {why}", directory.path));
     let owner = directory.owner.as_deref().map(ownership::parse_owner).transpose().map_err(|error| failed(&error))?;
-    let owner = ownership::ownership(owner, 0);
+    let owner = owner.unwrap_or_default();
     let mode = directory.mode.map(|mode| mode.0);
     let opened = open_or_create(&directory.path, mode.unwrap_or(DEFAULT_MODE)).map_err(|error| failed(&error))?;
     set_permissions(&opened, owner.uid, owner.gid, mode).map_err(|error| failed(&error))

@@ -84,6 +84,12 @@ impl Driver {
             let hint = "it needs `control` over the command's declaration, or a group that its `allow` names";
             return Err(Failure::new(message).hint(hint).code("forbidden"));
         }
+        if order.force && !caller.may_force(&self.effects.tree.subcluster, &sources) {
+            let message = format!("{} may not force the restart of {} on this node", caller.name, service.name);
+            return Err(Failure::new(message)
+                .hint("it needs `control` over the command's declaration")
+                .code("forbidden"));
+        }
         let action = command.invocation(values).map_err(|error| Failure::of(&error).code("usage"))?;
         // These two change nothing, so they also run between the attempts of a stuck update.
         if !self.ledger().is_between_updates() && !matches!(action, Action::Status | Action::Journal) {

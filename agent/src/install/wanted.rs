@@ -192,7 +192,7 @@ impl Permissions {
         let owner = entry.install.owner.as_deref().map(ownership::parse_owner).transpose().map_err(|source| {
             WantedError::Owner { service: entry.service.clone(), to: entry.install.to.clone(), source }
         })?;
-        let owner = ownership::ownership(owner, 0);
+        let owner = owner.unwrap_or_default();
         Ok(Permissions {
             uid: owner.uid.unwrap_or_else(|| geteuid().as_raw()),
             gid: owner.gid.unwrap_or_else(|| getegid().as_raw()),

@@ -91,7 +91,7 @@ impl Node {
         std::fs::write(dir.join("etc").join(path), text).unwrap();
         std::fs::set_permissions(dir.join("etc").join(path), std::fs::Permissions::from_mode(mode)).unwrap();
         let mounts = update::mounts(["default", "global"], "https://unused");
-        WorkingCopy::create(&dir.join("wc"), CreateOptions { mounts, ownership: Default::default() }).unwrap();
+        WorkingCopy::create(&dir.join("wc"), CreateOptions { mounts, ..CreateOptions::default() }).unwrap();
         let (driver, outbox) = start(name, &dir, is_managed, client, now, broken);
         let rescue = Rescue::open(&dir.join("data"), name, Arc::clone(&driver.effects.installer));
         Node {

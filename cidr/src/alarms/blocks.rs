@@ -13,6 +13,7 @@ use ec_daemon::clock_leaps::LEAP_S;
 use serde::{Deserialize, Serialize};
 
 use super::NodeAddresses;
+use super::spared::{Spared, is_network};
 
 /// How long a block is remembered at least after its end, so that other nodes learn of a removal.
 pub(super) const MEMORY_S: i64 = 86_400;
@@ -46,6 +47,11 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 }
 
 impl BlockedEntry {
+    /// True for a block that an alarm has made.
+    pub fn is_of_alarm(&self) -> bool {
+        !self.by_hand && !self.is_removal()
+    }
+
     pub fn is_removal(&self) -> bool {
         self.until <= self.changed
     }
@@ -119,6 +125,15 @@ impl BlockList {
     pub fn exempt(&mut self, addresses: &NodeAddresses) {
         self.forget(|(block, _), entry| !entry.by_hand && addresses.exempts(block));
         self.version += 1;
+    }
+
+    /// Forgets the alarms' blocks of spared addresses.
+    pub fn spare(&mut self, spared: &Spared, now: Timestamp) {
+        self.forget(|(block, _), entry| entry.is_of_alarm() && spared.covers(block, now));
+        // Networks may have other gaps now.
+        if self.running[0].iter().any(|(_, block)| is_network(block)) {
+            self.version += 1;
+        }
     }
 
     /// The number of running blocks.

@@ -10,6 +10,7 @@
 //!   blocked singly.
 //! * An address that another node reports exempts only itself: the network around it counts and is blocked as usual.
 //! * An address on an interface suspends a block made by hand, and never erases it.
+//! * No alarm blocks an address that `spared` has, whichever node has raised the alarm.
 //! * An event leads to one block at most: those up to the last change of a block are spent, on every node.
 //! * A line counts once, also after a crash: blocks, recent events and positions in logs are saved as one
 //!   state.
@@ -20,6 +21,7 @@ mod minimums;
 mod model;
 mod node_addresses;
 mod rates;
+mod spared;
 mod tally;
 #[cfg(test)]
 mod tests;
@@ -37,6 +39,8 @@ pub use self::blocks::{BlockedEntry, Overflow};
 use self::minimums::Minimums;
 pub use self::node_addresses::NodeAddresses;
 use self::rates::Rates;
+pub use self::spared::Login;
+use self::spared::Spared;
 pub use self::tally::{Cursor, Page};
 use self::tally::{Key, Reached, Row, Tally};
 use crate::block_set::BlockSet;
@@ -87,6 +91,8 @@ pub struct Usage {
     pub blocks: usize,
     pub overflow: Overflow,
     pub watched: usize,
+    /// The clients of recent logins.
+    pub logins: usize,
     /// Blocks whose events were forgotten early, at `max_watched`.
     pub forgotten: u64,
     pub is_forgetting: bool,
@@ -100,6 +106,7 @@ pub struct Alarms {
     never: BlockSet,
     /// The addresses on the interfaces of all nodes.
     interfaces: NodeAddresses,
+    spared: Spared,
     rates: Rates,
     minimums: Minimums,
     tally: Tally,
@@ -125,6 +132,8 @@ pub struct SavedAlarms {
     /// The series that had too few lines.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     below_minimum: Vec<String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    logins: Vec<Login>,
 }
 
 impl SavedAlarms {
@@ -146,6 +155,8 @@ impl Alarms {
         for list in [&mut self.blocked, &mut self.reported] {
             list.configure(limits.max_blocks as usize, |block| self.never.overlap(block).is_none(), now);
         }
+        self.spared.configure(limits.block_private);
+        self.lift_spared(now);
         self.tally.max_watched = limits.max_watched as usize;
         self.rates.retain(&self.rules);
         self.minimums.configure(&self.rules, now);
@@ -177,6 +188,35 @@ impl Alarms {
 
     pub fn interfaces(&self) -> Arc<BlockSet> {
         self.interfaces.all.clone()
+    }
+
+    /// Spares the clients of logins in this node's logs, and lifts the blocks that alarms have made of them.
+    pub fn add_own_logins(&mut self, logins: &[Login], now: Timestamp) {
+        self.add_logins(logins, true, now);
+    }
+
+    /// The same for the logins that another node reports.
+    pub fn merge_logins(&mut self, logins: &[Login], now: Timestamp) {
+        self.add_logins(logins, false, now);
+    }
+
+    fn add_logins(&mut self, logins: &[Login], is_own: bool, now: Timestamp) {
+        let mut has_new_client = false;
+        for login in logins {
+            has_new_client |= self.spared.add(*login, is_own, now);
+        }
+        if has_new_client {
+            self.lift_spared(now);
+        }
+    }
+
+    pub fn spared(&self) -> &Spared {
+        &self.spared
+    }
+
+    fn lift_spared(&mut self, now: Timestamp) {
+        self.blocked.spare(&self.spared, now);
+        self.reported.spare(&self.spared, now);
     }
 
     /// The first protected block that forbids a new block.
@@ -256,6 +296,10 @@ impl Alarms {
         if time <= now - seconds(rule.within) || amount <= 0 {
             return None;
         }
+        // A spared client's events must not get the network around it blocked.
+        if !rule.counts_lines && self.spared.covers(&address.into(), now) {
+            return None;
+        }
         let key = (series.clone(), self.counted_block(&rule, address)?);
         // A clock that was ahead must not make events count for longer.
         let mut time = time.min(now);
@@ -325,6 +369,9 @@ impl Alarms {
         if rule.counts_lines {
             return self.rates.raise(key, rule, &reached?, now);
         }
+        if self.spared.covers(&key.1, now) {
+            return None;
+        }
         let entry = self.entry_for(key, rule, reached?, now)?;
         let outcome = if rule.report_only {
             self.reported.merge(key.1, &entry, false, now);
@@ -376,6 +423,9 @@ impl Alarms {
     /// The state for the next start.
     pub fn saved(&mut self, now: Timestamp) -> SavedAlarms {
         self.forget_old(now);
+        if self.spared.forget_old(now) {
+            self.lift_spared(now);
+        }
         let (blocked, reported) = (self.blocked.all(now), self.reported.all(now));
         SavedAlarms {
             blocked,
@@ -384,6 +434,7 @@ impl Alarms {
             reported,
             rates: self.raised_rates(now),
             below_minimum: self.below_minimum(now).into_iter().map(|(series, _)| series).collect(),
+            logins: self.spared.logins(),
         }
     }
 
@@ -397,6 +448,8 @@ impl Alarms {
                 }
             }
         }
+        self.add_own_logins(&saved.logins, now);
+        self.lift_spared(now);
         for (series, block, sums) in saved.recent {
             let (Some((series, rule)), Ok(block)) = (self.rules.get_key_value(&*series), block.parse()) else {
                 continue;
@@ -415,8 +468,11 @@ impl Alarms {
 
     /// Adds or updates a block of another node. Returns false if that changed nothing.
     pub fn merge(&mut self, entry: &BlockedEntry, now: Timestamp) -> bool {
-        allowed_block(entry, &self.never, &self.interfaces)
-            .is_some_and(|block| self.blocked.merge(block, entry, false, now))
+        let Some(block) = allowed_block(entry, &self.never, &self.interfaces) else { return false };
+        if entry.is_of_alarm() && self.spared.covers(&block, now) {
+            return false;
+        }
+        self.blocked.merge(block, entry, false, now)
     }
 
     /// Blocks by hand, in place of an earlier block of that kind.
@@ -493,10 +549,18 @@ impl Alarms {
         self.blocked.running(now)
     }
 
-    /// The running blocks without the nodes' addresses. A network around such an address comes in several parts.
+    /// The running blocks without the nodes' addresses and spared clients. A network around them comes in several parts.
     pub fn in_effect(&self, now: Timestamp) -> impl Iterator<Item = (Block, &BlockedEntry)> {
         self.running(now)
-            .flat_map(|(block, entry)| self.interfaces.remainder_of(block).into_iter().map(move |part| (part, entry)))
+            .flat_map(move |(block, entry)| self.parts_of(block, entry, now).into_iter().map(move |part| (part, entry)))
+    }
+
+    fn parts_of(&self, block: Block, entry: &BlockedEntry, now: Timestamp) -> Vec<Block> {
+        let parts = self.interfaces.remainder_of(block);
+        if entry.by_hand {
+            return parts;
+        }
+        parts.into_iter().flat_map(|part| self.spared.remainder_of(part, now)).collect()
     }
 
     /// The alarms that count lines, and whose findings last.
@@ -533,6 +597,7 @@ impl Alarms {
             blocks: blocked.len(),
             overflow: blocked.overflow,
             watched: tally.len(),
+            logins: self.spared.clients(),
             forgotten: tally.forgotten,
             is_forgetting: tally.is_forgetting(),
         }

@@ -4,6 +4,7 @@ use super::*;
 fn alarms_with(node: &str, rule: Alarm, limits: Blocked) -> Alarms {
     let mut alarms = Alarms::new(node);
     let never = ["10.0.0.11", "192.0.2.0/24"].map(|block| block.parse::<Block>().unwrap()).into();
+    let limits = Blocked { block_private: true, ..limits };
     alarms.configure(BTreeMap::from([("fail".into(), rule)]), never, &limits, 0);
     alarms
 }
@@ -305,4 +306,74 @@ fn time_without_counting_is_no_shortage() {
     assert!(!lacks_lines(&mut alarms, 2_099) && lacks_lines(&mut alarms, 2_100));
     alarms.follow_clock(9_000);
     assert!(!lacks_lines(&mut alarms, 9_599) && lacks_lines(&mut alarms, 9_600));
+}
+
+fn login(address: &str, time: Timestamp) -> Login {
+    Login { address: address.parse().unwrap(), time }
+}
+
+#[test]
+fn only_operators_block_private_networks_by_default() {
+    let mut alarms = alarms(32, 100);
+    count(&mut alarms, "10.0.0.1", 5, 1_000).unwrap();
+    by_hand(&mut alarms, "10.0.0.2", 600, 1_000).unwrap();
+    let entries = alarms.all(1_000);
+    let saved = alarms.saved(1_000);
+
+    let rules = BTreeMap::from([("fail".to_owned(), Alarm::default())]);
+    let mut upgraded = Alarms::new("n2");
+    upgraded.configure(rules.clone(), Vec::new(), &Blocked::default(), 1_000);
+    upgraded.restore(saved, 1_000);
+    alarms.configure(rules, Vec::new(), &Blocked::default(), 1_000);
+    for mut alarms in [alarms, upgraded] {
+        assert!(!alarms.merge(&entries[0], 1_001), "the block of a node that blocks private networks");
+        for address in ["10.0.0.3", "172.16.0.1", "192.168.0.1", "100.64.0.1", "fd00::1"] {
+            assert_eq!(count(&mut alarms, address, 5, 1_001), None, "{address}");
+        }
+        assert_eq!(running(&alarms, 1_001), ["10.0.0.2/32"]);
+    }
+}
+
+#[test]
+fn login_spares_its_client_for_a_week() {
+    let mut alarms = alarms(32, 100);
+    count(&mut alarms, "203.0.113.1", 5, 1_000).unwrap();
+    let logins = [login("203.0.113.1", 1_000), login("2001:db8::1", 1_000), login("203.0.113.2", 9_000)];
+    alarms.add_own_logins(&logins, 1_000);
+    assert_eq!(running(&alarms, 1_000), [""; 0]);
+    assert!(count(&mut alarms, "203.0.113.2", 5, 1_000).is_some(), "its login is in the future");
+
+    let mut restarted = self::alarms(32, 100);
+    restarted.restore(serde_json::from_slice(&alarms.saved(1_000).encode()).unwrap(), 1_000);
+    let end = 1_000 + 7 * 86_400;
+    for address in ["203.0.113.1", "2001:db8::2"] {
+        assert_eq!(count(&mut restarted, address, 5, end - 1), None, "{address}");
+        assert!(count(&mut restarted, address, 5, end).is_some(), "{address}");
+    }
+}
+
+#[test]
+fn login_leaves_a_gap_in_a_blocked_network() {
+    let mut alarms = alarms(30, 100);
+    let in_effect = |alarms: &Alarms| Vec::from_iter(alarms.in_effect(1_000).map(|(block, _)| block.to_string()));
+    count(&mut alarms, "203.0.113.2", 5, 1_000).unwrap();
+    let version = alarms.version(1_000);
+    alarms.merge_logins(&[login("203.0.113.1", 1_000), login("203.0.113.5", 1_000)], 1_000);
+    assert!(alarms.version(1_000) > version);
+    assert_eq!(count(&mut alarms, "203.0.113.5", 5, 1_000), None);
+    assert_eq!(in_effect(&alarms), ["203.0.113.0/32", "203.0.113.2/31"]);
+
+    by_hand(&mut alarms, "203.0.113.5", 600, 1_000).unwrap();
+    assert_eq!(in_effect(&alarms), ["203.0.113.0/32", "203.0.113.2/31", "203.0.113.5/32"]);
+}
+
+#[test]
+fn only_new_logins_of_this_node_are_sent() {
+    let mut alarms = alarms(32, 100);
+    let logins = [login("203.0.113.1", 1_000), login("203.0.113.1", 1_300), login("203.0.113.1", 5_000)];
+    alarms.add_own_logins(&logins, 5_000);
+    alarms.merge_logins(&[login("203.0.113.2", 5_000)], 5_000);
+    assert_eq!(alarms.spared().own_after(0), (vec![logins[0], logins[2]], 2));
+    assert_eq!(alarms.spared().own_after(1), (vec![logins[2]], 2));
+    assert_eq!(alarms.spared().own_after(2), (Vec::new(), 2));
 }

@@ -20,12 +20,12 @@ use serde_json::{Value, json};
 
 use super::client::{ClientOptions, local_socket};
 use super::commands::print_json;
-use crate::alarms::{Alarms, NodeAddresses, Outcome};
+use crate::alarms::{Alarms, Login, NodeAddresses, Outcome};
 use crate::block_set::BlockSet;
 use crate::clock::Clock;
 use crate::daemon::control::Rules;
 use crate::lines::times::line_time;
-use crate::lines::{Matcher, Rule, without_origin};
+use crate::lines::{Matcher, Rule, Sender, without_origin};
 use crate::log_reports::Found;
 use crate::service::blocks::info;
 use crate::service::interfaces::{block_of, own_addresses};
@@ -173,7 +173,16 @@ impl Test {
         let own: BlockSet = own_addresses().unwrap_or_default().iter().map(block_of).collect();
         alarms.set_interfaces(NodeAddresses { own, all: Arc::new(interfaces) }, 0);
         let zone = rule.zone.clone().unwrap_or_else(TimeZone::system);
-        Ok(Trial { matcher: Matcher::new(vec![rule]), alarms, zone, now, last: None, blocks: 0, untimed: 0 })
+        Ok(Trial {
+            matcher: Matcher::new(vec![rule]),
+            alarms,
+            zone,
+            now,
+            last: None,
+            logins: Vec::new(),
+            blocks: 0,
+            untimed: 0,
+        })
     }
 }
 
@@ -230,6 +239,7 @@ struct Trial {
     now: Timestamp,
     /// The last time that a line has named.
     last: Option<Timestamp>,
+    logins: Vec<Login>,
     blocks: u64,
     untimed: u64,
 }
@@ -238,7 +248,10 @@ impl Trial {
     fn line(&mut self, number: u64, stored: &str) -> Option<Event> {
         let line = without_origin(stored);
         let mut matches = Vec::new();
-        self.matcher.line(stored, number, self.now, &mut matches);
+        if let Some(address) = self.matcher.line(stored, Sender::Unknown, number, self.now, &mut matches) {
+            let written = line_time(line, self.now, &self.zone).map(|time| time.written);
+            self.logins.push(Login { address: address.into(), time: written.or(self.last).unwrap_or(self.now) });
+        }
         let found = matches.pop()?;
         let written = line_time(line, self.now, &self.zone).map(|time| time.written);
         self.untimed += u64::from(written.is_none());
@@ -252,8 +265,13 @@ impl Trial {
         let first = events.iter().find_map(|event| event.time).unwrap_or(self.now);
         let mut in_order: Vec<&mut Event> = events.iter_mut().collect();
         in_order.sort_by_key(|event| event.time.unwrap_or(first));
+        self.logins.sort_by_key(|login| login.time);
+        let mut logins = self.logins.as_slice();
         for event in in_order {
             let time = event.time.unwrap_or(first);
+            let (earlier, later) = logins.split_at(logins.partition_point(|login| login.time <= time));
+            self.alarms.merge_logins(earlier, time);
+            logins = later;
             let raised = self.alarms.count(&self.matcher.rules[0].series, event.address, event.amount, time, time);
             let Some(raised) = raised else { continue };
             if raised.outcome == Outcome::Finding {

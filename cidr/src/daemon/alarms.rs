@@ -18,7 +18,7 @@ use crate::settings::Settings;
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// How often the recent events are saved, and the file is written again in case it was removed.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
-/// Blocks and watched addresses that are saved within a few milliseconds.
+/// Blocks, logins and watched addresses that are saved within a few milliseconds.
 const SMALL_STATE: usize = 2_000;
 /// After saving, a larger state is not saved for so many times what that took.
 const SAVE_IDLE_FACTOR: u32 = 10;
@@ -94,7 +94,7 @@ pub async fn save_large_state(service: Arc<Service>, stop: CancellationToken) {
 
 fn is_large(service: &Service) -> bool {
     let usage = service.with_alarms(|alarms, _| alarms.usage());
-    usage.watched + usage.blocks > SMALL_STATE
+    usage.watched + usage.blocks + usage.logins > SMALL_STATE
 }
 
 /// The version of the blocks that a task has handled.

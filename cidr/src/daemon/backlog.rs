@@ -135,7 +135,7 @@ mod tests {
         let (files, empty_us) = (Some("/var/log/a".into()), empty_ms.map_or(0, at));
         let mut backlog = Backlog { files, starts_us: [0, at(0), 0], empty_us, ..Backlog::default() };
         let read = |(ms, bytes): &(u64, usize)| {
-            backlog.includes(&Record { sequence: 1, time_us: at(*ms), payload: &vec![b'x'; *bytes] })
+            backlog.includes(&Record { sequence: 1, time_us: at(*ms), sender: None, payload: &vec![b'x'; *bytes] })
         };
         reads.iter().map(read).collect()
     }

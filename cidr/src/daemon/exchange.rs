@@ -1,7 +1,8 @@
-//! Exchanges blocks and recent events with the other nodes. Each has tasks of its own, so none waits for another.
+//! Exchanges blocks, logins and recent events with the other nodes. Each node has tasks of its own, so none waits for
+//! another.
 //!
 //! * Blocks are sent by the node that changed them, until the other one has taken them. Every node also asks the
-//!   others for all blocks, at its start and every few minutes.
+//!   others for all blocks, at its start and every few minutes. Logins take the same two ways.
 //! * Events are read: a node keeps a request open at each node of its subcluster. The reader holds the cursor, so a
 //!   restart of either side only makes it read from the beginning. No such request is sent unless an alarm counts over
 //!   all nodes.
@@ -23,7 +24,7 @@ use crate::alarms::{Cursor, Page};
 use crate::service::Service;
 use crate::service::findings::{BLOCKS_UNDELIVERED, NODE_SILENT};
 
-/// How often the other nodes are asked for the blocks that this one has missed.
+/// How often the other nodes are asked for the blocks and logins that this one has missed.
 const PULL_INTERVAL: Duration = Duration::from_secs(300);
 /// Blocks in one request.
 const MAX_SENT: usize = 1_000;
@@ -73,9 +74,10 @@ pub async fn run(service: Arc<Service>, stop: CancellationToken) {
             tasks.shutdown().await;
             service.problems.clear(NODE_SILENT);
             service.problems.clear(BLOCKS_UNDELIVERED);
-            tasks.spawn(pull_blocks(service.clone()));
+            tasks.spawn(pull(service.clone()));
             for node in wanted.0.keys() {
                 tasks.spawn(send_blocks(service.clone(), node.clone()));
+                tasks.spawn(send_logins(service.clone(), node.clone()));
             }
             for node in wanted.1.iter().filter(|_| !wanted.2.is_empty()) {
                 tasks.spawn(read_events(service.clone(), node.clone()));
@@ -99,8 +101,13 @@ fn lasting_error<T, E>(result: &Result<T, E>, delay: Duration) -> Option<&E> {
     result.as_ref().err().filter(|_| delay >= MAX_RETRY)
 }
 
-async fn pull_blocks(service: Arc<Service>) {
+async fn pull(service: Arc<Service>) {
     loop {
+        // Logins come first, so that their clients are not blocked in between.
+        for logins in service.peers.logins().await {
+            let merging = service.clone();
+            let _ = blocking(move || merging.with_alarms(|alarms, now| alarms.merge_logins(&logins, now))).await;
+        }
         for entries in service.peers.blocked().await {
             let merging = service.clone();
             let _ = blocking(move || merging.merge_blocked(&entries)).await;
@@ -128,6 +135,27 @@ async fn send_blocks(service: Arc<Service>, node: String) {
         let problem =
             lasting_error(&result, delay).map(|error| format!("blocks do not reach {node}: {}", Chain(error)));
         service.problems.set(BLOCKS_UNDELIVERED, &node, problem);
+        pause(&mut delay, result.is_err()).await;
+    }
+}
+
+async fn send_logins(service: Arc<Service>, node: String) {
+    let mut changes = service.logins_changed.subscribe();
+    let mut sent = 0;
+    let mut delay = REQUEST_INTERVAL;
+    loop {
+        let reading = service.clone();
+        let next = blocking(move || reading.with_alarms(|alarms, _| alarms.spared().own_after(sent)));
+        let Ok((logins, last)) = next.await else { return };
+        if logins.is_empty() {
+            let _ = changes.changed().await;
+            continue;
+        }
+        let result = service.peers.send_logins(&node, &logins).await;
+        match &result {
+            Ok(()) => sent = last,
+            Err(error) => tracing::debug!(node, error = %Chain(error), "a node did not take the logins; retrying"),
+        }
         pause(&mut delay, result.is_err()).await;
     }
 }

@@ -10,6 +10,7 @@
 //! * A log has one reader, which picks up changed patterns between two batches.
 
 mod follower;
+mod users;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -5,10 +5,12 @@
 //! * `last message repeated` refers to the last line of the same host.
 //! * In a log of journald, only journald names a line's program. A container can neither write a header, nor repeat a
 //!   line of the host.
+//! * A ready pattern ignores a line whose sender is known, and is neither root nor a user of its program.
 
 mod fields;
 mod header;
 mod ready;
+mod senders;
 #[cfg(test)]
 mod tests;
 pub mod times;
@@ -24,6 +26,8 @@ use regex::Regex;
 
 use self::header::Line;
 use self::ready::{Forgeries, Form};
+use self::senders::Program;
+pub use self::senders::Sender;
 use crate::counters::LineEvent;
 use crate::log_reports::Found;
 
@@ -50,6 +54,8 @@ pub struct Rule {
     pub zone: Option<TimeZone>,
     /// No pattern captures an address.
     pub counts_lines: bool,
+    /// The program of the ready patterns.
+    program: Option<Program>,
     ready: Vec<Form>,
     patterns: Vec<Regex>,
 }
@@ -64,9 +70,15 @@ impl Rule {
             log: source.log.clone(),
             zone: source.timezone.as_deref().map(zone).transpose()?,
             counts_lines: source.counts_lines(),
+            program: source.ready.map(Program::of),
             ready: source.ready.map(ready::forms).unwrap_or_default(),
             patterns: source.patterns.iter().map(|pattern| pattern.regex().clone()).collect(),
         })
+    }
+
+    /// False if the ready patterns must ignore this sender's lines.
+    fn believes(&self, sender: Sender<'_>) -> bool {
+        self.program.is_none_or(|program| program.may_be(sender))
     }
 
     /// What the ready patterns find in a line, or else the name that stands in place of the address.
@@ -156,31 +168,43 @@ impl Matcher {
     }
 
     /// Reads a line without counting it: the next ones may refer to it.
-    pub fn skip(&mut self, line: &str, time: i64) {
+    pub fn skip(&mut self, line: &str, sender: Sender<'_>, time: i64) {
         let found = self.found.clone();
-        self.line(line, 0, time, &mut Vec::new());
+        self.line(line, sender, 0, time, &mut Vec::new());
         self.found = found;
     }
 
     /// Appends the addresses that the rules find in a line as logd stores it, which was received at `time`.
-    pub fn line(&mut self, stored: &str, record: u64, time: i64, matches: &mut Vec<Match>) {
+    /// Returns the client's address if the line reports a successful login.
+    pub fn line(
+        &mut self,
+        stored: &str,
+        sender: Sender<'_>,
+        record: u64,
+        time: i64,
+        matches: &mut Vec<Match>,
+    ) -> Option<Address> {
         let is_of_container = self.is_of_container(stored);
         let text = without_origin(stored);
         let line = if is_of_container { Line::bare(text) } else { Line::parse(text) };
-        let may_be_forged = self.forgeries.may_include(&line, time);
+        // Another user must not cast doubt on the lines that follow.
+        let may_be_forged = Program::Nginx.may_be(sender) && self.forgeries.may_include(&line, time);
         self.found.iter_mut().for_each(|found| found.lines += 1);
         let new = |(rule, address, amount)| Match { rule, record, address, time, time_is_certain: true, amount };
         if is_of_container {
-            return matches.extend(self.match_rules(&line, may_be_forged).into_iter().map(new));
+            matches.extend(self.match_rules(&line, sender, may_be_forged).into_iter().map(new));
+            return None;
         }
         if let Some(times) = last_repeated(&line).filter(|_| !may_be_forged) {
             let host = if line.host.is_empty() { &self.last_host } else { line.host };
             let last = self.last.get(host).into_iter().flatten();
-            return matches.extend(last.map(|(rule, address, amount)| new((*rule, *address, amount * times))));
+            let believed = last.filter(|(rule, ..)| self.rules[*rule].believes(sender));
+            matches.extend(believed.map(|(rule, address, amount)| new((*rule, *address, amount * times))));
+            return None;
         }
         let repeated = repeated(&line);
         let (line, times) = repeated.as_ref().map_or((line, 1), |(text, times)| (Line::parse(text), *times));
-        let mut hits = self.match_rules(&line, may_be_forged);
+        let mut hits = self.match_rules(&line, sender, may_be_forged);
         for (rule, address, amount) in &mut hits {
             matches.extend((*amount > 0).then(|| new((*rule, *address, *amount * times))));
             // A failure that was announced counts when it is repeated.
@@ -195,6 +219,28 @@ impl Matcher {
             self.last.remove(line.host);
         }
         line.host.clone_into(&mut self.last_host);
+        if may_be_forged { None } else { self.find_login(&line, sender) }
+    }
+
+    fn find_login(&self, line: &Line<'_>, sender: Sender<'_>) -> Option<Address> {
+        for (program, form) in ready::logins() {
+            if (form.is_program)(line.program)
+                && self.believes_login(*program, sender)
+                && let Some(captures) = captures(&form.message, line.message)
+            {
+                return captures.name("ip")?.as_str().parse().ok();
+            }
+        }
+        None
+    }
+
+    /// Without a sender, only a series can say that the log is this program's. The clients of another program may be
+    /// able to write any line to its log.
+    fn believes_login(&self, program: Program, sender: Sender<'_>) -> bool {
+        match sender {
+            Sender::Unknown => self.rules.iter().any(|rule| rule.program == Some(program)),
+            known => program.may_be(known),
+        }
     }
 
     /// True if a container wrote the line to journald. logd puts an origin before one that imitates RFC 5424.
@@ -202,13 +248,20 @@ impl Matcher {
         stored.starts_with(UNIT_ORIGIN) || (self.is_mixed && Line::of_syslog(stored).is_none())
     }
 
-    fn match_rules(&mut self, line: &Line<'_>, may_be_forged: bool) -> Vec<(usize, Address, i64)> {
+    fn match_rules(&mut self, line: &Line<'_>, sender: Sender<'_>, may_be_forged: bool) -> Vec<(usize, Address, i64)> {
         let has_own = self.rules.iter().any(|rule| !rule.patterns.is_empty());
         let (without_data, as_in_file) = if has_own { (line.without_data(), line.as_in_file()) } else { (None, None) };
         let forms = [without_data.as_deref(), Some(line.text), as_in_file.as_deref()];
         let mut hits = Vec::new();
         for (index, (rule, found)) in self.rules.iter().zip(&mut self.found).enumerate() {
-            let ready = rule.find_ready(line);
+            let mut ready = rule.find_ready(line);
+            if ready.is_some()
+                && !rule.believes(sender)
+                && let Sender::User(user) = sender
+            {
+                found.add_wrong_sender(user);
+                ready = None;
+            }
             if let Some(Ok(Hit { address, times, is_early })) = ready {
                 found.matched += 1;
                 if may_be_forged {

@@ -16,6 +16,7 @@ use config_documents::schema::cidr::Ready;
 use regex::Regex;
 
 use super::header::Line;
+use super::senders::Program;
 
 /// nginx writes no longer entries to its error log.
 const NGINX_ENTRY_BYTES: usize = 2_048;
@@ -68,6 +69,25 @@ pub fn forms(ready: Ready) -> Vec<Form> {
     }
 }
 
+/// The lines of successful logins. nginx has none: it logs the name of a user whom it has never checked.
+pub fn logins() -> &'static [(Program, Form)] {
+    static LOGINS: LazyLock<Vec<(Program, Form)>> = LazyLock::new(|| {
+        let postfix = r"[0-9A-Za-z]+: client=[^ \[]+\[IP\](?::[0-9]+)?, sasl_method=";
+        let dovecot = r"(?:Login|Logged in): user=<.*>, method=[^ ]+, rip=IP(?:, |$)";
+        let exim = format!(r#"[0-9A-Za-z-]+ <= [^ "\\]+ H={EXIM_CLIENT} P=esmtps?a "#);
+        vec![
+            // The name is that of an account, and a certificate's free text follows the address.
+            (Program::Sshd, form(is_sshd, r"Accepted [^ ]+ for .+? from IP port [0-9]+ ssh2")),
+            (Program::Postfix, form(|tag| is_postfix(tag, "/smtpd"), postfix)),
+            (Program::Dovecot, form(|tag| tag == "dovecot", &format!("[a-z0-9]+-login: {dovecot}"))),
+            (Program::Dovecot, form(|tag| tag.ends_with("-login"), &format!("Info: {dovecot}"))),
+            (Program::Exim, form(str::is_empty, &format!("{EXIM_TIME}{exim}"))),
+            (Program::Exim, form(is_exim, &format!("(?:{EXIM_TIME})?{exim}"))),
+        ]
+    });
+    &LOGINS
+}
+
 fn sshd() -> Vec<Form> {
     vec![
         form(is_sshd, r"Failed password for .* from IP port [0-9]+ ssh2 *$"),
@@ -108,6 +128,10 @@ fn is_postfix(tag: &str, daemon: &str) -> bool {
     tag.starts_with("postfix") && tag.ends_with(daemon)
 }
 
+fn is_exim(tag: &str) -> bool {
+    matches!(tag, "exim" | "exim4")
+}
+
 fn dovecot() -> Vec<Form> {
     const FAILED: &str = concat!(
         r"[^<]*\(auth failed, (?P<times>[0-9]{1,4}) attempts[^<]*: ",
@@ -122,7 +146,7 @@ fn exim() -> Vec<Form> {
     let sender = format!("H={EXIM_CLIENT} (?:[A-Z]+=[^ <]* )*F=<[^ ]*> (?:A=[^ ]+ )?");
     let relay = format!("{sender}rejected RCPT <.*>: [Rr]elay not permitted");
     let both = |message: String| {
-        let tagged = form(|tag| matches!(tag, "exim" | "exim4"), &format!("(?:{EXIM_TIME})?{message}"));
+        let tagged = form(is_exim, &format!("(?:{EXIM_TIME})?{message}"));
         [form(str::is_empty, &format!("{EXIM_TIME}{message}")), tagged]
     };
     [both(login), both(relay)].concat()

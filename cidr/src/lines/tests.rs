@@ -16,7 +16,9 @@ fn matcher(ready: Option<Ready>, patterns: &[&str]) -> Matcher {
 /// The addresses and amounts that a matcher finds.
 fn events(matcher: &mut Matcher, lines: impl IntoIterator<Item = impl AsRef<str>>) -> Vec<(String, i64)> {
     let mut matches = Vec::new();
-    lines.into_iter().for_each(|line| matcher.line(line.as_ref(), 1, 7, &mut matches));
+    for line in lines {
+        matcher.line(line.as_ref(), Sender::Unknown, 1, 7, &mut matches);
+    }
     matches.iter().map(|found| (found.address.to_string(), found.amount)).collect()
 }
 
@@ -272,5 +274,91 @@ fn line_breaks_in_names_forge_no_failure() {
     ];
     for ready in [Ready::Nginx, Ready::Exim, Ready::Sshd] {
         assert_eq!(events(&mut matcher(Some(ready), &[]), lines), [], "{ready:?}");
+    }
+}
+
+#[test]
+fn ready_patterns_believe_only_their_programs_users() {
+    let mail = include_str!("samples/mail.txt");
+    for (ready, sample, user, failures) in [
+        (Ready::Sshd, include_str!("samples/auth.txt"), "sshd", 5),
+        (Ready::Postfix, mail, "postfix", 3),
+        (Ready::Dovecot, mail, "dovenull", 2),
+        (Ready::Exim, include_str!("samples/exim.txt"), "Debian-exim", 3),
+        (Ready::Nginx, include_str!("samples/nginx-access.txt"), "www-data", 2),
+    ] {
+        for name in ["nobody", "sshd", "postfix", "dovenull", "Debian-exim", "www-data"] {
+            let mut matcher = matcher(Some(ready), &[]);
+            let mut matches = Vec::new();
+            for line in sample.lines() {
+                matcher.line(line, Sender::User(name), 1, 7, &mut matches);
+            }
+            assert_eq!(matches.len(), if name == user { failures } else { 0 }, "{ready:?} from {name}");
+            assert_eq!(matcher.found[0].wrong_sender_example.as_deref(), (name != user).then_some(name));
+        }
+    }
+}
+
+#[test]
+fn other_users_neither_repeat_nor_hide_failures() {
+    let nobody = Sender::User("nobody");
+    let mut matcher = matcher(Some(Ready::Sshd), &[]);
+    let mut matches = Vec::new();
+    for (sender, line) in [
+        (nobody, "sshd[9]: Invalid user x from 192.0.2.76".to_owned()),
+        (Sender::Root, format!("sshd[9]: {FAILED}")),
+        (nobody, "last message repeated 9 times".to_owned()),
+        (nobody, format!("sshd[9]: message repeated 9 times: [ {FAILED}]")),
+    ] {
+        matcher.line(&format!("Dec 18 07:13:43 h {line}"), sender, 1, 7, &mut matches);
+    }
+    assert_eq!(Vec::from_iter(matches.iter().map(|found| found.amount)), [1]);
+}
+
+#[test]
+fn own_patterns_count_the_lines_of_all_users() {
+    let mut matches = Vec::new();
+    matcher(None, &[PATTERN]).line(FAILED, Sender::User("shop"), 1, 7, &mut matches);
+    assert_eq!(matches.len(), 1);
+}
+
+fn login(ready: Option<Ready>, sender: Sender<'_>, message: &str) -> Option<String> {
+    let line = format!("Dec 18 07:13:43 h {message}");
+    matcher(ready, &[PATTERN]).line(&line, sender, 1, 7, &mut Vec::new()).map(|address| address.to_string())
+}
+
+#[test]
+fn logins_are_believed_only_from_their_programs() {
+    for (ready, user, message) in [
+        (Ready::Sshd, "sshd", "sshd-session[9]: Accepted password for ann from 192.0.2.1 port 4 ssh2"),
+        (
+            Ready::Sshd,
+            "sshd",
+            "sshd[9]: Accepted publickey for ann from 192.0.2.1 port 4 ssh2: RSA-CERT ID x from 192.0.2.9 port 1 ssh2",
+        ),
+        (Ready::Postfix, "postfix", "postfix/smtpd[9]: 4AA11: client=a[192.0.2.1], sasl_method=PLAIN, sasl_username=a"),
+        (Ready::Dovecot, "dovenull", "dovecot: imap-login: Login: user=<a>, method=PLAIN, rip=192.0.2.1, lip=::1"),
+        (Ready::Dovecot, "dovenull", "dovecot: imap-login: Logged in: user=<a>, method=PLAIN, rip=192.0.2.1, lip=::1"),
+        (Ready::Exim, "exim", "exim[9]: 1tQ-01-2b <= a@b.example H=([192.0.2.9]) [192.0.2.1] P=esmtpsa A=plain:a S=9"),
+    ] {
+        let client = Some("192.0.2.1".to_owned());
+        for sender in [Sender::Root, Sender::User(user)] {
+            assert_eq!(login(None, sender, message), client, "{message}");
+        }
+        assert_eq!(login(Some(ready), Sender::Unknown, message), client, "{message}");
+        assert_eq!(login(Some(Ready::Nginx), Sender::Unknown, message), None, "{message}");
+        assert_eq!(login(Some(ready), Sender::User("www-data"), message), None, "{message}");
+    }
+}
+
+#[test]
+fn clients_cannot_forge_a_login() {
+    for message in [
+        "sshd[9]: Invalid user Accepted password for a from 192.0.2.9 port 1 ssh2 from 192.0.2.9 port 4",
+        "postfix/smtpd[9]: 4AA11: client=a[192.0.2.9]",
+        "dovecot: imap-login: Aborted: user=<Login: user=<a>, method=PLAIN, rip=192.0.2.9, lip=::1",
+        r#"exim[9]: 1tQ-01-2b <= "a H=[192.0.2.9] P=esmtpa "@b.example H=[192.0.2.9] P=esmtp S=9"#,
+    ] {
+        assert_eq!(login(None, Sender::Root, message), None, "{message}");
     }
 }

@@ -58,9 +58,11 @@ impl Service {
         let (mut alarms, now) = (locked(&self.alarms), self.wall_clock());
         alarms.follow_clock(now);
         let result = work(&mut alarms, now);
-        for (sender, value) in
-            [(&self.blocks_changed, alarms.version(now)), (&self.events_changed, alarms.last_event())]
-        {
+        for (sender, value) in [
+            (&self.blocks_changed, alarms.version(now)),
+            (&self.events_changed, alarms.last_event()),
+            (&self.logins_changed, alarms.spared().own_count()),
+        ] {
             sender.send_if_modified(|known| std::mem::replace(known, value) != value);
         }
         self.metrics.set_usage(&alarms.usage());

@@ -104,6 +104,8 @@ pub struct Service {
     /// The versions of the alarms' blocks, and of the events that other nodes read.
     pub blocks_changed: watch::Sender<u64>,
     pub events_changed: watch::Sender<u64>,
+    /// The number of this node's last login.
+    pub logins_changed: watch::Sender<u64>,
     /// The alarms' blocks as a list.
     pub blocked: ArcSwap<Published>,
     pub problems: Problems,
@@ -206,6 +208,7 @@ impl Service {
             saved_monitors: Mutex::default(),
             blocks_changed: watch::Sender::new(0),
             events_changed: watch::Sender::new(0),
+            logins_changed: watch::Sender::new(0),
             blocked: ArcSwap::from_pointee(Published::new(Vec::new())),
             problems: Problems::default(),
             shared_interfaces: ArcSwapOption::empty(),

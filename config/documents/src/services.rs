@@ -137,7 +137,6 @@ impl NodeServices {
         let mut document = as_agent_toml(merged, &written)?;
         recipes::complete_for(&mut document, &recipes_of(files, layers)?, systems)?;
         let sources = written.keys().cloned().zip(CommandSources::of_services(&document)).collect();
-        control_by_default(&mut document);
         let cluster = Cluster::default();
         let context = Context { cluster: &cluster, subcluster: "default", node: None };
         let resolved = schema::resolve::<Agent>(&Effective::from_document(document), &context);
@@ -196,17 +195,6 @@ fn as_agent_toml(merged: &Effective, written: &BTreeMap<String, RawService>) -> 
         root.entries.insert("service".into(), Item { value: Value::Array(services), ..item.clone() });
     }
     Ok(Document { file: FILE.into(), root })
-}
-
-/// A forgotten key must not make every committer root.
-fn control_by_default(document: &mut Document) {
-    let Some(Item { value: Value::Array(services), .. }) = document.root.entries.get_mut("service") else { return };
-    for service in services {
-        let yes = Item { value: Value::Boolean(true), ..service.clone() };
-        if let Value::Table(keys) = &mut service.value {
-            keys.entries.entry("runs_commands".into()).or_insert(yes);
-        }
-    }
 }
 
 /// Replaces `service[2]` in the keys of mistakes by what the user has written.

@@ -109,7 +109,7 @@ fn sources_among(node: &str, file: &PlannedFile<'_>, paths: &BTreeSet<String>) -
 }
 
 /// Returns those of `paths` that a template or a `.files.toml` may read.
-fn inputs_among(tree: &NodeTree<'_>, reader: &str, paths: &BTreeSet<String>) -> Vec<String> {
+pub(crate) fn inputs_among(tree: &NodeTree<'_>, reader: &str, paths: &BTreeSet<String>) -> Vec<String> {
     if !tree.is_input(reader, paths) {
         return Vec::new();
     }

@@ -22,6 +22,7 @@ mod change;
 mod conflicts;
 mod constraints;
 pub mod control;
+pub mod credentials;
 pub mod daemons;
 mod diff;
 pub mod download_secrets;

@@ -1,13 +1,13 @@
 //! Private keys in text: PEM with OpenSSH and OpenPGP, PEM in base64, PuTTY and age. They may be in a string of another
-//! file, and that file may be in UTF-16.
+//! file, and that file may be in UTF-16. A whole file may also be a key in DER, or an archive of PKCS #12 with a key.
 //!
 //! Invariants: only long words of base64 are concealed, and the word after each. Other text between the lines of a key
 //! stays visible to a review. The search takes linear time.
 //!
-//! Non-goal: keys without a mark, such as binary ones and those of WireGuard.
+//! Non-goal: keys without a mark, such as those of WireGuard. [`credentials`](crate::credentials) finds these by their
+//! setting.
 
 use std::borrow::Cow;
-use std::collections::HashSet;
 use std::ops::Range;
 
 use base64::Engine as _;
@@ -24,6 +24,15 @@ const WRAPPED_BYTES: usize = 76;
 /// So much base64 has the longest label of a key.
 const ENCODED_LABEL_BYTES: usize = 48;
 const AGE_KEY_BYTES: usize = 58;
+
+/// The tags of DER.
+const INTEGER: u8 = 0x02;
+const OCTETS: u8 = 0x04;
+const SEQUENCE: u8 = 0x30;
+/// The object identifier of encryption with a passphrase, PBES2.
+const PBES2: &[u8] = b"\x06\x09\x2a\x86\x48\x86\xf7\x0d\x01\x05\x0d";
+/// The object identifiers of the bags of PKCS #12 begin like this. They end with 1 or 2 for a key.
+const BAG: &[u8] = b"\x06\x0b\x2a\x86\x48\x86\xf7\x0d\x01\x0c\x0a\x01";
 
 type Words = Vec<Range<usize>>;
 /// Returns the words with the data of a key, from the range of its mark.
@@ -77,16 +86,29 @@ pub fn conceal(data: Vec<u8>) -> Vec<u8> {
 
 /// Returns the line of the first key.
 pub fn first_line(data: &[u8]) -> Option<u32> {
-    first_new_line(data, &[])
+    all(data).first().map(|(line, _)| *line)
 }
 
-/// Returns the line of the first key that `former` does not have.
-pub(crate) fn first_new_line(data: &[u8], former: &[u8]) -> Option<u32> {
-    let (former_text, former_keys) = search(former);
-    let known: HashSet<Vec<u8>> = former_keys.iter().map(|key| key.characters(&former_text)).collect();
+/// Returns the line of each key, and its characters.
+pub(crate) fn all(data: &[u8]) -> Vec<(u32, Vec<u8>)> {
     let (text, keys) = search(data);
-    let new = keys.iter().find(|key| !known.contains(&key.characters(&text)))?;
-    Some(u32::try_from(memchr::memchr_iter(b'\n', &text[..new.offset]).count() + 1).unwrap_or(u32::MAX))
+    let mut lines = LineCounter::default();
+    keys.iter().map(|key| (lines.line_at(&text, key.offset), key.characters(&text))).collect()
+}
+
+/// Numbers the lines at rising offsets, and reads the text only once.
+#[derive(Default)]
+pub(crate) struct LineCounter {
+    offset: usize,
+    line_ends: usize,
+}
+
+impl LineCounter {
+    pub(crate) fn line_at(&mut self, text: &[u8], offset: usize) -> u32 {
+        self.line_ends += memchr::memchr_iter(b'\n', &text[self.offset..offset]).count();
+        self.offset = offset;
+        u32::try_from(self.line_ends + 1).unwrap_or(u32::MAX)
+    }
 }
 
 impl PrivateKey {
@@ -102,6 +124,10 @@ impl PrivateKey {
 
 /// Returns the text of a file, and the keys in that text.
 fn search(data: &[u8]) -> (Cow<'_, [u8]>, Vec<PrivateKey>) {
+    if is_binary_key(data) {
+        let whole = 0..data.len();
+        return (Cow::Borrowed(data), vec![PrivateKey { offset: 0, words: vec![whole] }]);
+    }
     let keys = find(data);
     if keys.is_empty()
         && let Some(encoding) = utf16_of(data)
@@ -129,6 +155,32 @@ fn find(text: &[u8]) -> Vec<PrivateKey> {
     }
     keys.sort_by_key(|key| key.offset);
     keys
+}
+
+fn is_binary_key(data: &[u8]) -> bool {
+    let Some(content) = sequence_content(data) else { return false };
+    match content {
+        // The version of a key in PKCS #1, PKCS #8 or SEC 1.
+        [INTEGER, 1, 0 | 1, INTEGER | SEQUENCE | OCTETS, ..] => true,
+        // An archive may have only certificates.
+        [INTEGER, 1, 3, SEQUENCE, ..] => {
+            memmem::find_iter(content, BAG).any(|offset| matches!(content.get(offset + BAG.len()), Some(1 | 2)))
+        }
+        [SEQUENCE, _, algorithm @ ..] => algorithm.starts_with(PBES2),
+        _ => false,
+    }
+}
+
+/// Returns the content of a sequence in DER, if that is the whole file.
+fn sequence_content(data: &[u8]) -> Option<&[u8]> {
+    let (length, content) = match data {
+        [SEQUENCE, length @ 0..=0x7f, content @ ..] | [SEQUENCE, 0x81, length, content @ ..] => {
+            (usize::from(*length), content)
+        }
+        [SEQUENCE, 0x82, high, low, content @ ..] => (usize::from(u16::from_be_bytes([*high, *low])), content),
+        _ => return None,
+    };
+    (content.len() == length).then_some(content)
 }
 
 fn pem(text: &[u8], mark: Range<usize>) -> Option<Words> {
@@ -238,7 +290,7 @@ mod tests {
             for bytes in [u16::to_le_bytes, u16::to_be_bytes] {
                 let wide: Vec<u8> = text.encode_utf16().flat_map(bytes).collect();
                 assert_eq!(first_line(&wide), Some(2));
-                assert_eq!(first_new_line(&wide, text.as_bytes()), None);
+                assert_eq!(all(&wide), all(text.as_bytes()));
                 assert_eq!(conceal(wide), concealed(&text).as_bytes());
             }
         }
@@ -250,6 +302,18 @@ mod tests {
             let encoded = STANDARD.encode(format!("{before}-----BEGIN ENCRYPTED PRIVATE KEY-----\n{DATA}\n"));
             assert!(concealed(&encoded)[4..].starts_with("<private key "), "{before:?}");
         }
+    }
+
+    #[test]
+    fn binary_keys_are_found_and_certificates_are_not() {
+        let sequence = |content: &[u8]| [&[SEQUENCE, 0x82, 0, content.len() as u8], content].concat();
+        let archive = |bag: u8| sequence(&[&[INTEGER, 1, 3, SEQUENCE, 13], BAG, &[bag]].concat());
+        let key = STANDARD.decode(DATA).unwrap();
+        assert_eq!(first_line(&key), Some(1));
+        assert!(conceal(key).starts_with(b"<private key "));
+        assert_eq!(first_line(&archive(2)), Some(1));
+        assert_eq!(first_line(&archive(3)), None);
+        assert_eq!(first_line(&sequence(&[SEQUENCE, 5, 0xa0, 3, INTEGER, 1, 2])), None);
     }
 
     #[test]

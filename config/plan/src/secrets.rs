@@ -7,10 +7,12 @@ use std::rc::Rc;
 use std::time::Instant;
 
 use config_documents::{Files, FilesError, Mistake, secrets};
-use config_templates::{LayerFile, PlannedContent};
+use config_templates::{LayerFile, PlannedContent, rendered_name};
 use ec_wire::spec::{DeclaredService, InstalledDirectory};
 
+use crate::credentials::{has_unit_name, is_unit};
 use crate::error::unless_mistake;
+use crate::tree::{is_within, name_in_layer};
 use crate::{Comparison, FileDiff, Names, NodeSpec, PlanError, PlannedFile, Planner, Usage, download_secrets};
 
 /// A file of a plan that has secrets.
@@ -98,6 +100,54 @@ impl SecretSearch {
         let from = file.key.from.clone();
         Ok(Some(SecretFile { from, name: file.key.name.clone(), source: file.source.clone(), content }))
     }
+}
+
+/// Returns the templates of a tree that give one of these nodes a unit with a secret.
+pub fn in_units(files: &dyn Files, nodes: &[NodeSpec]) -> Result<BTreeSet<String>, FilesError> {
+    let mut found = BTreeSet::new();
+    let search = SecretSearch::new(files)?;
+    if search.is_empty() {
+        return Ok(found);
+    }
+    let mut templates = files.list("")?;
+    templates.retain(|path| rendered_name(path).is_some() && has_unit_name(path));
+    if templates.is_empty() {
+        return Ok(found);
+    }
+    let Some(planner) = unless_mistake(Planner::new(files))? else { return Ok(found) };
+    for node in nodes {
+        let tree = planner.tree(&node.name, &node.subcluster);
+        let services = planner.services(node);
+        for directory in services.iter().flat_map(|service| &service.declared.directories) {
+            let is_inside = |path: &String| name_in_layer(path).is_some_and(|name| is_within(name, &directory.from));
+            if !templates.iter().any(is_inside) {
+                continue;
+            }
+            for file in unless_mistake(planner.directory_files(&tree, directory, 0, &Names::All))?.unwrap_or_default() {
+                let is_open = templates.contains(&file.source.path) && !found.contains(&file.source.path);
+                if is_open && search.may_have_secret(&file) && !exposed_lines(&file).is_empty() {
+                    found.insert(file.source.path.clone());
+                }
+            }
+        }
+    }
+    Ok(found)
+}
+
+/// Returns the lines with a secret, if a template gives a unit. A template that fails is not installed, and so has none.
+pub(crate) fn exposed_lines(file: &PlannedFile<'_>) -> BTreeSet<String> {
+    let name = file.name();
+    if !has_unit_name(&name) {
+        return BTreeSet::new();
+    }
+    let Some(content) = file.content().ok().filter(|content| !content.secrets.is_empty()) else {
+        return BTreeSet::new();
+    };
+    let text = String::from_utf8_lossy(&content.data);
+    if !is_unit(&name, &text) {
+        return BTreeSet::new();
+    }
+    text.lines().filter(|line| line.contains("<secret ")).map(str::to_owned).collect()
 }
 
 /// The uses of secrets in a file that no grant allows after a change.

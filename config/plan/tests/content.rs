@@ -258,3 +258,40 @@ fn scripts_recipe_is_accepted() {
     let files = [("default/services.toml", &b"[service.tools]\nuse = \"scripts\"\n"[..])];
     assert!(change(&files, &[]).is_pass());
 }
+
+#[test]
+fn only_new_credentials_are_refused() {
+    let old: &[(&str, &[u8])] = &[("default/app/a.conf", b"password = hunter2\n")];
+    assert!(change(old, &[]).to_string().starts_with("default/app/a.conf:1:1: this is a password"));
+
+    let edited = change(&[("default/app/a.conf", b"port = 1\r\n\tpassword=hunter2\r\n")], old);
+    assert_eq!((edited.to_string().as_str(), edited.notes[0].line), ("", 2));
+    let moved = change(&[("default/app/a.conf", b"port = 1\n"), ("default/app/b.conf", old[0].1)], old);
+    assert_eq!(moved.to_string(), "");
+    let added = change(&[("default/app/a.conf", b"password = hunter2\npassword = hunter3\n")], old);
+    assert_eq!(Vec::from_iter(added.mistakes.iter().map(|mistake| mistake.line)), [2]);
+}
+
+#[test]
+fn rules_exempt_passwords_but_no_unit() {
+    let password = ("default/app/a.conf", &b"password = hunter2\n"[..]);
+    let unit = ("default/app/a.service.j2", &b"[Service]\nEnvironment=A={{ secret('a') }}\n"[..]);
+    for (rules, notes) in [("passwords = 'note'", 1), ("allow_passwords = ['default/app/*']", 0)] {
+        let rules = (".gate.toml", rules.as_bytes());
+        let report = change(&[rules, password], &[rules]);
+        assert_eq!((report.to_string().as_str(), report.notes.len()), ("", notes));
+        assert!(change(&[rules, unit], &[]).to_string().ends_with("EnvironmentFile= or LoadCredential="));
+    }
+}
+
+#[test]
+fn new_line_end_in_a_fact_is_refused() {
+    let path = "web1/facts.toml";
+    let plain: &[(&str, &[u8])] = &[(path, b"local.wg.key = 'a'")];
+    assert_eq!(change(plain, &[]).to_string(), "");
+    for text in [r#"local.wg.key = "a\nPostUp = id""#, r#"local.wg.keys = ["a\r"]"#, r#"local.wg."a\nb" = 1"#] {
+        let broken: &[(&str, &[u8])] = &[(path, text.as_bytes())];
+        assert!(change(broken, plain).to_string().contains("the fact local.wg has a line end"), "{text}");
+        assert_eq!(change(broken, broken).to_string(), "");
+    }
+}

@@ -355,7 +355,7 @@ fn nodes_with_equal_layers_are_validated_once() {
     cluster.passes(&["default:default/duravip.toml"]);
     let reads = cluster.repos["default"].reads.borrow();
     let of_shared = reads.iter().filter(|path| *path == "default/duravip.toml").count();
-    assert_eq!(of_shared, 3, "for its syntax, as a layer and for the plans, but not for each node");
+    assert_eq!(of_shared, 4, "once for each stage of the gate, and not for each node");
     assert!(reads.iter().all(|path| path.ends_with("/duravip.toml")), "nothing else is read");
     drop(reads);
 

@@ -3,14 +3,14 @@
 use std::path::Path;
 
 use ec_wire::ServerUrl;
-use repos::worktree::{Ownership, StageOptions, WorkingCopy};
+use repos::worktree::{StageOptions, WorkingCopy};
 
 use crate::client::ConfigClient;
 use crate::commands::pull;
 use crate::connect::Access;
 use crate::context::{Context, DEFAULT_SUBCLUSTER};
 use crate::error::CommandError;
-use crate::ownership::{self, Owner};
+use crate::ownership::{self, Owner, Permissions};
 use crate::settings::SettingsError;
 use crate::update::{self, Follow, UpdateSummary};
 use crate::working_copy::{self, CopyMetadata};
@@ -18,7 +18,8 @@ use crate::working_copy::{self, CopyMetadata};
 /// Create the working copy: the first checkout
 ///
 /// The working copy is --wc DIR, by default /etc/eccluster/conf. It stores its servers and the CA, but never
-/// a secret. An existing working copy is not changed.
+/// a secret. Only you can read it, and if you are root also the group eccluster-conf. An existing working copy is not
+/// changed.
 #[derive(clap::Args, Debug)]
 #[command(group = clap::ArgGroup::new("what").required(true).multiple(true))]
 #[command(after_help = "Examples:
@@ -44,9 +45,9 @@ pub struct Args {
     /// The owner of the files: a user, `user:group` or `:group`; needs root [default: the caller]
     #[arg(long, value_name = "USER[:GROUP]", value_parser = ownership::parse_owner)]
     owner: Option<Owner>,
-    /// The umask of everything that is written
-    #[arg(long, value_name = "OCTAL", default_value = "022", value_parser = ownership::parse_umask)]
-    umask: u32,
+    /// Let this umask decide who can read the working copy; with 022, all users can
+    #[arg(long, value_name = "OCTAL", value_parser = ownership::parse_umask)]
+    umask: Option<u32>,
 }
 
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
@@ -85,8 +86,8 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         node: Some(node),
         username: cx.settings()?.username.clone(),
     };
-    let ownership = ownership::ownership(args.owner, args.umask);
-    let (wc, summary) = check_out(&root, &info, ownership, &client, cx).await?;
+    let permissions = Permissions { owner: args.owner, umask: args.umask };
+    let (wc, summary) = check_out(&root, &info, permissions, &client, cx).await?;
     pull::show(&summary, &wc, cx)
 }
 
@@ -94,11 +95,11 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
 pub(super) async fn check_out(
     root: &Path,
     info: &CopyMetadata,
-    ownership: Ownership,
+    permissions: Permissions,
     client: &ConfigClient,
     cx: &mut Context<'_>,
 ) -> Result<(WorkingCopy, UpdateSummary), CommandError> {
-    let wc = update::create(root, info, client.ca_pem(), ownership).await?;
+    let wc = update::create(root, info, client.ca_pem(), permissions).await?;
     let earlier = wc.saved()?;
     let options =
         StageOptions { server: client.preferred_server(), reason: "bootstrap".into(), ..StageOptions::default() };

@@ -276,7 +276,7 @@ pub(super) struct Patches {
 
 impl Patches {
     pub(super) fn new(binary: bool) -> Result<Self, CommandError> {
-        let dir = tempfile::tempdir()
+        let dir = crate::scratch::directory()
             .map_err(|error| CommandError::caused_by("no directory for the comparison could be made", error))?;
         let draft = Draft::new(&Store::init(dir.path())?)?;
         let options = PatchOptions { limit_bytes: PATCH_LIMIT_BYTES, binary, ..PatchOptions::default() };

@@ -17,6 +17,8 @@ use crate::settings::{Secret, Settings};
 ///
 /// Needs the current password: a token is not enough. Asks for the current and the new password on a terminal. Password
 /// files that eccfg.toml names get the new one. On a terminal, it offers to revoke the tokens of the account.
+///
+/// --reset ends all logins and tokens of the account, unless you pass --keep-tokens.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:
   eccfg password
@@ -36,23 +38,24 @@ pub struct Args {
 pub(super) struct TokenChoice {
     /// Revoke all tokens of the account, also those of `eccfg login`
     #[arg(long)]
-    pub(super) end_tokens: bool,
+    end_tokens: bool,
+    /// Leave the tokens of the account valid
+    #[arg(long, conflicts_with = "end_tokens")]
+    keep_tokens: bool,
 }
 
 impl TokenChoice {
-    /// Whether the tokens of an account end with its password: whoever knew the old one may have created some.
-    pub(super) async fn offer(
-        &self,
-        client: &ConfigClient,
-        user: &str,
-        cx: &mut Context<'_>,
-    ) -> Result<bool, CommandError> {
-        if self.end_tokens {
-            return Ok(true);
+    /// Whether the tokens end. `None` if the user has passed neither option.
+    pub(super) fn ends(&self) -> Option<bool> {
+        (self.end_tokens || self.keep_tokens).then_some(self.end_tokens)
+    }
+
+    /// Whether the user's own tokens end with the password: whoever knew the old one may have created some.
+    async fn offer(&self, client: &ConfigClient, user: &str, cx: &mut Context<'_>) -> Result<bool, CommandError> {
+        if let Some(ends) = self.ends() {
+            return Ok(ends);
         }
-        // A node may not list them.
-        let is_node = matches!(client.api().credentials(), Credentials::Identity(_));
-        if !is_node && !client.tokens().await?.iter().any(|token| token.user == user && !token.session) {
+        if !client.tokens().await?.iter().any(|token| token.user == user && !token.session) {
             return Ok(false);
         }
         let Some(terminal) = cx.ui.terminal() else {
@@ -104,10 +107,14 @@ async fn logged_in_account(wc: Option<&WorkingCopy>, cx: &mut Context<'_>) -> Op
 async fn reset(args: &Args, username: &str, cx: &mut Context<'_>) -> Result<u8, CommandError> {
     let client = cx.connect(None, Access::Node).await?;
     let new = new_password(args.password_stdin, username, cx)?;
-    let end_tokens = args.tokens.offer(&client, username, cx).await?;
+    let end_tokens = args.tokens.ends().unwrap_or(true);
     client.reset_password(username, new.expose(), end_tokens).await?;
     machine::store_password(&cx.environment, username, &new);
     cx.ui.progress(format!("Set the password of {username}"))?;
+    // A node may not list the tokens.
+    if end_tokens {
+        cx.ui.note(format!("all logins and tokens of {username} have ended; programs that have one need a new one"));
+    }
     Ok(0)
 }
 

@@ -31,6 +31,9 @@ use super::question::Question;
 use super::submission::Submission;
 use super::visit::Visit;
 
+/// The choice among a token's roles that limits it to the metrics.
+const METRICS: &str = "metrics";
+
 pub(super) fn routes() -> Router<Arc<Console>> {
     Router::new()
         .route("/accounts", get(page))
@@ -75,15 +78,16 @@ async fn change_password(Submission { mut visit, fields }: Submission) -> Result
     let old = Secret::new(fields.get("password0").to_owned());
     // A session is not enough: an open browser would otherwise be enough to take over the account.
     visit.caller = accounts.confirm(&visit.caller, old, visit.connection.remote.ip()).await?;
-    let request =
-        PasswordRequest { password: fields.get("password").to_owned(), end_tokens: fields.get("end_tokens") == "true" };
+    let end_tokens = Some(fields.get("end_tokens") == "true");
+    let request = PasswordRequest { password: fields.get("password").to_owned(), end_tokens };
     visit.send(Method::PUT, "/api/v1/password", &request).await?;
     // All sessions have ended with the old password, this one, too.
     Ok(Redirect::to("/login?next=/accounts").into_response())
 }
 
 async fn create_token(Submission { visit, fields }: Submission) -> Result<Response, ApiError> {
-    let role = grant::role(fields.get("role"))?;
+    let metrics = fields.get("role") == METRICS;
+    let role = if metrics { None } else { grant::role(fields.get("role"))? };
     let ttl = Some(fields.get("ttl").trim().to_owned()).filter(|ttl| !ttl.is_empty());
     let request = TokenRequest {
         name: fields.get("name").to_owned(),
@@ -92,6 +96,7 @@ async fn create_token(Submission { visit, fields }: Submission) -> Result<Respon
         paths: fields.lines("paths"),
         read: fields.lines("read"),
         secrets: Vec::new(),
+        metrics,
     };
     let created = visit.post("/api/v1/tokens", &request).await?;
     Ok(visit.show(&Accounts { created: Some(created), ..Accounts::read(&visit).await? }))
@@ -102,7 +107,7 @@ async fn revoke_token(Path(id): Path<String>, Submission { visit, fields }: Subm
     if let Some(token) = tokens.iter().find(|token| token.id == id) {
         let mut effects =
             vec![format!("“{}” of {} stops working at once. You cannot undo this.", token.name, token.user)];
-        let children = tokens.iter().filter(|other| other.parent.as_ref() == Some(&id));
+        let children = tokens.iter().filter(|other| other.parent.as_ref().or(other.creator.as_ref()) == Some(&id));
         effects.extend(children.map(|child| format!("“{}” was created with that token, and ends too.", child.name)));
         if token.name.starts_with(ec_wire::LOGIN_TOKEN_PREFIX) {
             effects.push("All tokens that were created with this login end too.".to_owned());
@@ -269,7 +274,7 @@ impl Accounts {
                                     @if let Some(used) = &token.last_used { ", last used " (used) }
                                 }
                                 td data-label="Ends" {
-                                    (day(&token.expires))
+                                    @if token.ended { "has ended, but its tokens have not" } @else { (day(&token.expires)) }
                                     @if let Some(parent) = self.parent_of(token) { ", or with " (parent.name) }
                                 }
                                 td {
@@ -301,7 +306,11 @@ fn new_token(visit: &Visit) -> Html {
                 label for="ttl" { "Valid for" }
                 input #ttl name="ttl" value="90d" size="8";
                 label for="role" { "Permissions" }
-                select #role name="role" { option value="" { "all permissions of your account" } (role_choice(None)) }
+                select #role name="role" {
+                    option value="" { @if manages(visit) { "only the files below" } @else { "all permissions of your account" } }
+                    (role_choice(None))
+                    option value=(METRICS) { "only read the metrics" }
+                }
                 label for="paths" { "Only these files, one " code { "REPO:GLOB" } " per line" }
                 textarea #paths name="paths" rows="2" spellcheck="false" {}
                 label for="read" { "Further files that the token may read" }

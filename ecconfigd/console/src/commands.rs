@@ -105,7 +105,7 @@ fn select(wanted: &Wanted) -> CommandRequest {
         Some(("node", name)) => CommandRequest { nodes: vec![name.to_owned()], ..request },
         Some(("label", name)) => CommandRequest { label: Some(name.to_owned()), ..request },
         Some(("subcluster", name)) => CommandRequest { subcluster: Some(name.to_owned()), ..request },
-        _ => request,
+        _ => CommandRequest { all: wanted.to.is_empty(), ..request },
     }
 }
 
@@ -343,6 +343,6 @@ mod tests {
         assert_eq!(of("node:n1").nodes, ["n1"]);
         assert_eq!(of("label:web").label.as_deref(), Some("web"));
         assert_eq!(of("subcluster:east").subcluster.as_deref(), Some("east"));
-        assert_eq!(of(""), CommandRequest { command: "version".into(), ..CommandRequest::default() });
+        assert_eq!(of(""), CommandRequest { command: "version".into(), all: true, ..CommandRequest::default() });
     }
 }

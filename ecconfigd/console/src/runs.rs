@@ -233,7 +233,7 @@ impl Page for Form {
                 @if self.name.command == RESTART {
                     label.check {
                         input type="checkbox" name="force" value="true" checked[self.is_forced()];
-                        " Also start a stopped service, and load edits by hand"
+                        " Also start a stopped service, and load edits by hand. This needs the permission control."
                     }
                 }
                 button.primary { "Run" }

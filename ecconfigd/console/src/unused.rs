@@ -26,7 +26,6 @@ within = "10m"
 block_for = "1h"
 
 [blocked]
-never = ["private", "192.0.2.0/24"]
 firewall = true
 "#;
 

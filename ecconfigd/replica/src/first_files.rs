@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use config_documents::location::KeyPath;
-use config_plan::gate;
 use config_plan::templates::{Edition, RULES_FILE};
 use repos::Mode;
 
@@ -31,11 +30,6 @@ pub fn global(node: &FirstNode) -> Vec<TemplateFile> {
     let mut files = packaged!("global", "README.md");
     files.push(file("cluster.toml", node.cluster_toml().into()));
     files
-}
-
-/// The `.gate.toml` with which a repository refuses private keys.
-pub fn refusing_private_keys() -> TemplateFile {
-    file(gate::RULES_FILE, gate::REFUSING_KEYS.into())
 }
 
 fn file(path: &str, content: Bytes) -> TemplateFile {

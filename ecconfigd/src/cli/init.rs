@@ -39,7 +39,6 @@ pub(super) async fn run(options: Init) -> Result<(), Failure> {
         subcluster: options.subcluster,
         cluster: options.cluster_name,
         config: ec_daemon::os::node_files::writable_config_dir(),
-        refuses_private_keys: false,
     };
     let mut report = init::init(&init_options).await.map_err(failure)?;
     if !options.json {

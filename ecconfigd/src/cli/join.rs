@@ -14,7 +14,7 @@ use crate::setup::{SetupError, join};
 
 /// Join an existing cluster.
 ///
-/// Exchanges a token of `eccfg node token` for a certificate. The token is sent only after the server has
+/// Exchanges a token of `eccfg node token --as-server` for a certificate. The token is sent only after the server has
 /// proved that it belongs to the cluster that issued it. Start the node with `ecconfigd run` afterwards: it
 /// replicates everything first, and votes once it has caught up. An interrupted join can be repeated with the
 /// same token.
@@ -27,7 +27,7 @@ pub(super) struct Join {
     /// A server of the cluster; may be repeated
     #[arg(long, value_name = "URL", required = true)]
     server: Vec<ServerUrl>,
-    /// The one-time token of `eccfg node token` (or --token-file)
+    /// The one-time token of `eccfg node token --as-server` (or --token-file)
     #[arg(long, value_name = "TOKEN", required_unless_present = "token_file")]
     token: Option<JoinToken>,
     /// A file whose first line is the token
@@ -102,7 +102,7 @@ pub fn failure(error: SetupError) -> Failure {
     let message = Chain(&error).to_string();
     match error {
         SetupError::Request(ClientError::Api(error)) if error.status < 500 => Failure::new(message)
-            .hint("eccfg node token creates a new token, eccfg node replace one for a name that is in use"),
+            .hint("eccfg node token --as-server creates a new token, eccfg node replace one for a name that is in use"),
         SetupError::Request(error) if error.had_no_effect() => {
             let remedy = error.enrolment_hint().map(|hint| format!("; {hint}")).unwrap_or_default();
             Failure::new(message).hint(format!("nothing was created, and the token is still good{remedy}"))

@@ -48,8 +48,6 @@ pub struct Options {
     pub cluster: String,
     /// The directory of the node-local files, such as `/etc/eccluster`; `None`: write none.
     pub config: Option<PathBuf>,
-    /// Whether the first repositories refuse private keys.
-    pub refuses_private_keys: bool,
 }
 
 #[derive(Debug, Clone, Serialize)]
@@ -227,15 +225,10 @@ async fn state(
         port: advertise.port,
         subcluster: options.subcluster.clone(),
     };
-    let mut repos = vec![
+    let repos = vec![
         (names.subcluster.clone(), first_files::subcluster_with_rules()),
         (RepoName::global(), first_files::global(&first_node)),
     ];
-    if options.refuses_private_keys {
-        for (_, files) in &mut repos {
-            files.push(first_files::refusing_private_keys());
-        }
-    }
     let first =
         Bootstrap { cluster: options.cluster.trim().to_owned(), admin, subcluster: names.subcluster.clone(), repos };
     let core = match Core::bootstrap(core_options(), first).await {

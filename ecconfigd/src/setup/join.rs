@@ -13,8 +13,8 @@ use std::{fs, io};
 
 use config_documents::schema::values::HostPort;
 use ec_daemon::client::{ApiClient, ClientError, ServerUrl};
-use ec_daemon::identity::{Fingerprint, JoinToken, KeyRequest};
-use ec_daemon::os::files;
+use ec_daemon::identity::{Fingerprint, Identity, JoinToken, KeyRequest};
+use ec_daemon::os::{files, node_files};
 use ec_wire::{JoinRequest, JoinResponse};
 use ecconfigd_replica::core::Core;
 use serde::Serialize;
@@ -142,6 +142,12 @@ async fn connect(options: &Options) -> Result<ApiClient, ClientError> {
     Ok(client)
 }
 
+/// Whether this machine is the joining node already. Its agent and daemons then keep their identity.
+fn is_enrolled(options: &Options) -> bool {
+    let Some(config) = &options.config else { return false };
+    Identity::load(&config.join(node_files::IDENTITY)).is_ok_and(|identity| identity.node() == options.node)
+}
+
 /// Requests the certificate.
 async fn request_certificate(
     client: &ApiClient,
@@ -157,6 +163,7 @@ async fn request_certificate(
         address: address.to_string(),
         names: names.collect(),
         learner: options.learner,
+        is_enrolled: is_enrolled(options),
     };
     // The idempotency key makes the request repeatable on every server.
     client.post_json_idempotent("/api/v1/join", &request, &options.token.id()).await

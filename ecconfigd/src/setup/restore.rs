@@ -195,12 +195,12 @@ pub async fn restore_with(
 
 fn notes_about(ca: RestoredCa) -> Vec<String> {
     let servers = "other servers of the old cluster must not run any more; each joins this one with `eccluster join --as-server`, \
-                   a token of `eccfg node token` and an empty data directory";
+                   a token of `eccfg node token --as-server` and an empty data directory";
     let notes: &[&str] = match ca {
         RestoredCa::OfBackup => &["users log in with the passwords and tokens that they had then", servers],
         RestoredCa::New => &[
             "the CA is new and all tokens have ended: clients need the new ca.pem, and each node has to enrol again \
-             with a token of `eccfg node token --client --node NAME`",
+             with a token of `eccfg node token --node NAME`",
             "passwords and secrets are those of the backup: replace them if an intruder could read it",
             servers,
         ],

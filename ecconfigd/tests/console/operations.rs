@@ -30,7 +30,7 @@ async fn blocking_from_afar_needs_control() {
         server.add_account(name, json!({ "role": "committer", "control": control })).await;
         for command in ["cidr block 198.51.100.7", "cidr unblock 198.51.100.7"] {
             let request = server.anonymous(reqwest::Method::POST, "/api/v1/commands").basic_auth(name, Some(PASSWORD));
-            let response = request.json(&json!({ "command": command })).send().await.unwrap();
+            let response = request.json(&json!({ "command": command, "all": true })).send().await.unwrap();
             assert_eq!(response.status(), status, "{name}: {command}");
         }
     }

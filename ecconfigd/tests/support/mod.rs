@@ -43,7 +43,6 @@ pub fn init_options(data: &Path) -> init::Options {
         subcluster: "default".into(),
         cluster: "test".into(),
         config: None,
-        refuses_private_keys: false,
     }
 }
 

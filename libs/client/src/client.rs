@@ -695,13 +695,13 @@ impl ConfigClient {
     /// Changes the user's password. Not repeated at another server: the login of a second attempt would be
     /// the old one.
     pub async fn change_password(&self, new: &str, end_tokens: bool) -> Result<(), ClientError> {
-        let request = PasswordRequest { password: new.to_owned(), end_tokens };
+        let request = PasswordRequest { password: new.to_owned(), end_tokens: Some(end_tokens) };
         self.client.send(Call::put("/api/v1/password").json(&request)?).await.map(drop)
     }
 
     /// Sets the lost password of an account.
     pub async fn reset_password(&self, user: &str, new: &str, end_tokens: bool) -> Result<(), ClientError> {
-        let request = PasswordRequest { password: new.to_owned(), end_tokens };
+        let request = PasswordRequest { password: new.to_owned(), end_tokens: Some(end_tokens) };
         let call = Call::put(&format!("/api/v1/users/{}/password", escape(user)));
         self.client.send(call.json(&request)?.idempotency_key(&random_key())).await.map(drop)
     }

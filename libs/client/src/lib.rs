@@ -5,6 +5,7 @@
 pub mod adoption;
 pub mod agent_files;
 pub mod client;
+pub mod in_place;
 pub mod leftovers;
 pub mod linked_agent;
 pub mod local_agent;

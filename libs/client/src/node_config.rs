@@ -8,9 +8,8 @@ use config_documents::schema::boot::Boot;
 use config_documents::{Document, Files, KeyPath, LocalError, Value, load_local};
 use config_plan::Planner;
 use ec_wire::spec::{Declarations, DeclaredBy, DeclaredService, NodeSpec};
-use repos::worktree::Ownership;
 
-use crate::ownership::{self, OwnershipError};
+use crate::ownership::{self, OwnershipError, Permissions};
 
 pub const BOOT: &str = "boot.toml";
 pub const AGENT: &str = "agent.toml";
@@ -19,8 +18,8 @@ pub const AGENT: &str = "agent.toml";
 #[derive(Debug)]
 pub struct NodeConfig {
     pub boot: Boot,
-    /// The owner of a working copy that the agent creates.
-    pub ownership: Ownership,
+    /// Of the agent's working copy.
+    pub permissions: Permissions,
     pub agent: Agent,
     /// `agent.toml` without what recipes and defaults add.
     written: Option<Document>,
@@ -40,11 +39,11 @@ impl NodeConfig {
         let boot = load_local::<Boot>(&path)?.unwrap_or_default();
         let owner = boot.owner.as_deref().map(ownership::parse_owner).transpose();
         let owner = owner.map_err(|reason| NodeConfigError::Owner(path, reason))?;
-        let ownership = ownership::ownership(owner, boot.umask.0);
+        let permissions = Permissions { owner, umask: boot.umask.map(|umask| umask.0) };
         let path = dir.join(AGENT);
         let agent = load_local::<Agent>(&path)?.unwrap_or_default();
         let written = std::fs::read(&path).ok().and_then(|data| Document::parse(AGENT, &data).ok());
-        Ok(NodeConfig { boot, ownership, agent, written })
+        Ok(NodeConfig { boot, permissions, agent, written })
     }
 
     /// Returns what the servers and the planner have to know of the node.

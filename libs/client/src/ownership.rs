@@ -1,16 +1,28 @@
 //! The owner and permissions of a working copy's files, as the command line and `boot.toml` name them.
 //!
-//! Names are resolved once, when the working copy is created; it stores the numeric ids.
+//! Names are resolved once, when the working copy is created; it stores the numeric ids. Unless a umask is named, a
+//! working copy is closed: only root, its owner and one group can read it.
 
 use nix::errno::Errno;
-use nix::unistd::{Group, User};
-use repos::worktree::Ownership;
+use nix::unistd::{Group, Uid, User, geteuid};
+use repos::worktree::{CreateOptions, Mount, Ownership, Readers};
+
+/// The group that may read root's working copies. `packaging/sysusers.conf` creates it. The server's own group would also
+/// give access to the directory of the control sockets.
+pub const READERS_GROUP: &str = "eccluster-conf";
+
+/// What the operator has said about the permissions of a working copy.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Permissions {
+    pub owner: Option<Owner>,
+    pub umask: Option<u32>,
+}
 
 /// A user, a group, or both.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Owner {
-    uid: Option<u32>,
-    gid: Option<u32>,
+    pub uid: Option<u32>,
+    pub gid: Option<u32>,
 }
 
 /// Why an owner or a umask is refused.
@@ -26,9 +38,26 @@ pub enum OwnershipError {
     Lookup { kind: &'static str, name: String, cause: Errno },
 }
 
-pub fn ownership(owner: Option<Owner>, umask: u32) -> Ownership {
-    let Owner { uid, gid } = owner.unwrap_or_default();
-    Ownership { uid, gid, umask }
+impl Permissions {
+    /// Returns how a working copy with these repositories is created.
+    pub fn create_options(self, mounts: Vec<Mount>) -> CreateOptions {
+        let Owner { uid, gid } = self.owner.unwrap_or_default();
+        let ownership = Ownership { uid, gid, umask: self.umask.unwrap_or(Ownership::default().umask) };
+        let readers = self.umask.is_none().then(|| self.readers());
+        CreateOptions { mounts, ownership, readers }
+    }
+
+    /// Returns who may read the working copy when it is closed.
+    pub fn readers(self) -> Readers {
+        let group = match self.owner.unwrap_or_default() {
+            Owner { gid: Some(gid), .. } => Some(gid),
+            // The stores stay root's, and git in the user's tree has to read them.
+            Owner { uid: Some(uid), .. } if uid != geteuid().as_raw() => primary_group(uid),
+            _ if geteuid().is_root() => readers_group(),
+            _ => None,
+        };
+        group.map_or(Readers::OwnerOnly, Readers::Group)
+    }
 }
 
 /// Parses `user`, `user:group` or `:group`; numeric ids are accepted, too.
@@ -49,6 +78,15 @@ pub fn parse_umask(text: &str) -> Result<u32, OwnershipError> {
         Ok(umask) if umask & !0o077 == 0 => Ok(umask),
         _ => Err(OwnershipError::Umask),
     }
+}
+
+fn primary_group(uid: u32) -> Option<u32> {
+    Some(User::from_uid(Uid::from_raw(uid)).ok()??.gid.as_raw())
+}
+
+/// `None` on a machine without the package.
+fn readers_group() -> Option<u32> {
+    Some(Group::from_name(READERS_GROUP).ok()??.gid.as_raw())
 }
 
 /// The numeric id of a user or group; `None` if `name` is empty.
@@ -84,6 +122,14 @@ mod tests {
         {
             assert!(parse_owner(text).is_err_and(|error| error.to_string().contains(word)), "{text:?}");
         }
+    }
+
+    #[test]
+    fn only_a_umask_leaves_a_copy_open() {
+        let readers = |owner, umask| Permissions { owner, umask }.create_options(Vec::new()).readers;
+        assert!(readers(None, None).is_some());
+        assert_eq!(readers(parse_owner("12:34").ok(), None), Some(Readers::Group(34)));
+        assert_eq!(readers(None, Some(0o022)), None);
     }
 
     #[test]

@@ -61,7 +61,7 @@ pub struct RunRequest {
     /// All nodes. Required if nothing else selects nodes.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub all: bool,
-    /// For `restart`: also start a stopped service, and load edits by hand.
+    /// For `restart`: also start a stopped service, and load edits by hand. It needs `control`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub force: bool,
     /// For `restart`: the service has to run for ten seconds, because other nodes follow.
@@ -125,7 +125,12 @@ impl RunCaller {
     /// Whether the account may run a command on a node of this subcluster. `sources` are the files that declare the command,
     /// and `allow` the groups that it names.
     pub fn may_run(&self, subcluster: &str, sources: &[String], allow: &[String]) -> bool {
-        if self.controls_all || allow.iter().any(|group| self.groups.contains(group)) {
+        allow.iter().any(|group| self.groups.contains(group)) || self.may_force(subcluster, sources)
+    }
+
+    /// Whether the account may force a restart. That overrules an administrator, so it needs `control`.
+    pub fn may_force(&self, subcluster: &str, sources: &[String]) -> bool {
+        if self.controls_all {
             return true;
         }
         let Some(controlled) = self.controls.get(subcluster) else { return false };

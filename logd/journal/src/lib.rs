@@ -16,7 +16,7 @@
 //! Non-goals: compression (the transport compresses; here it would cost readers their random access), async
 //! (callers that need it use a thread of their own), and reading records that are not synced yet.
 //!
-//! The file formats are described in `layout`, [`record`] and `metadata`.
+//! The file formats are described in `layout`, [`record`], `metadata` and `senders`.
 
 mod backlog;
 mod commit;
@@ -33,6 +33,7 @@ pub mod record;
 mod recovery;
 mod reserve;
 mod retention;
+mod senders;
 mod status;
 mod subscribers;
 mod tail;

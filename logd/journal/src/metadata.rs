@@ -48,6 +48,23 @@ pub(crate) fn encode_table(table: &Metadata) -> Vec<u8> {
     out
 }
 
+/// Returns the number of a metadata record's data records and the value of its first entry, if that has this key.
+pub(crate) fn first_value<'a>(payload: &'a [u8], key: &[u8]) -> Option<(u32, &'a [u8])> {
+    let records = u32::from_le_bytes(*payload.first_chunk()?);
+    let (first_key, value, _) = split_entry(payload.get(HEAD_BYTES..)?)?;
+    (first_key == key).then_some((records, value))
+}
+
+/// Returns the key and the value of the first entry, and the bytes behind it.
+fn split_entry(bytes: &[u8]) -> Option<(&[u8], &[u8], &[u8])> {
+    let (lengths, after) = bytes.split_at_checked(6)?;
+    let key_bytes = u16::from_le_bytes([lengths[0], lengths[1]]);
+    let value_bytes = u32::from_le_bytes([lengths[2], lengths[3], lengths[4], lengths[5]]);
+    let (key, after) = after.split_at_checked(key_bytes.into())?;
+    let (value, after) = after.split_at_checked(usize::try_from(value_bytes).ok()?)?;
+    Some((key, value, after))
+}
+
 /// The content of a metadata record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct MetadataRecord {
@@ -62,11 +79,7 @@ impl MetadataRecord {
         let (head, mut rest) = payload.split_at_checked(HEAD_BYTES)?;
         let mut entries = Vec::new();
         while !rest.is_empty() {
-            let (lengths, after) = rest.split_at_checked(6)?;
-            let key_bytes = u16::from_le_bytes([lengths[0], lengths[1]]);
-            let value_bytes = u32::from_le_bytes([lengths[2], lengths[3], lengths[4], lengths[5]]);
-            let (key, after) = after.split_at_checked(key_bytes.into())?;
-            let (value, after) = after.split_at_checked(usize::try_from(value_bytes).ok()?)?;
+            let (key, value, after) = split_entry(rest)?;
             entries.push((key.to_vec(), value.to_vec()));
             rest = after;
         }

@@ -13,6 +13,7 @@ use crate::error::{JournalError, Result};
 use crate::journal::{Inner, Journal};
 use crate::layout::{self, LogEnd, SegmentHeader, Uuid};
 use crate::record::{Kind, Record};
+use crate::senders::StoredSenders;
 use crate::subscribers::Registry;
 use crate::view::View;
 use crate::walker::{Step, Walker};
@@ -107,6 +108,7 @@ struct OpenSegment {
     sealed_bytes: Option<u64>,
     /// Damage was skipped since the last record.
     damaged: bool,
+    senders: StoredSenders,
 }
 
 /// The outcome of one step.
@@ -196,7 +198,8 @@ impl Reader {
             Next::Gap(gap) => Ok(Some(Item::Gap(gap))),
             Next::Record { sequence, time_us } => {
                 let open = self.current.as_ref().expect("a record was just found in it");
-                Ok(Some(Item::Record(Record { sequence, time_us, payload: open.walker.payload() })))
+                let sender = open.senders.of(sequence);
+                Ok(Some(Item::Record(Record { sequence, time_us, sender, payload: open.walker.payload() })))
             }
         }
     }
@@ -259,6 +262,9 @@ impl Reader {
                     self.next = sequence + 1;
                     open.damaged = false;
                     return Ok(Some(Next::Record { sequence, time_us }));
+                }
+                Step::Record { kind: Kind::Metadata, sequence, .. } => {
+                    open.senders.read(sequence, open.walker.payload())
                 }
                 Step::Record { .. } => {}
                 Step::Damage { .. } => open.damaged = true,
@@ -324,7 +330,8 @@ impl Reader {
         };
         let gap = self.gap_before(first, header.as_ref(), cause);
         let walker = Walker::new(file, &path, first, layout::salt(*uuid, first));
-        self.current = Some(OpenSegment { first, walker, sealed_bytes: None, damaged: false });
+        let senders = StoredSenders::default();
+        self.current = Some(OpenSegment { first, walker, sealed_bytes: None, damaged: false, senders });
         self.next = self.next.max(first);
         Ok(gap.map(Next::Gap))
     }

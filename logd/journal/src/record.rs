@@ -18,6 +18,7 @@
 
 use crate::error::{JournalError, Result};
 use crate::metadata;
+use crate::senders::Senders;
 
 /// The length of a record's header.
 pub const HEADER_BYTES: usize = 24;
@@ -62,6 +63,8 @@ pub struct Record<'a> {
     pub sequence: u64,
     /// Microseconds since 1970, set by the writer.
     pub time_us: u64,
+    /// The id of the local user who has sent it, if the writer could tell.
+    pub sender: Option<u32>,
     pub payload: &'a [u8],
 }
 
@@ -143,6 +146,7 @@ pub struct Batch {
     /// The payloads' checksums. Kept separately, so that a batch whose write failed can be numbered again.
     crcs: Vec<u32>,
     metadata: Vec<(Vec<u8>, Vec<u8>)>,
+    senders: Senders,
 }
 
 impl Batch {
@@ -178,6 +182,11 @@ impl Batch {
         Ok(())
     }
 
+    /// Sets [`Record::sender`] for the records that are pushed from now on.
+    pub fn set_sender(&mut self, sender: Option<u32>) {
+        self.senders.set_from(self.records(), sender);
+    }
+
     /// Sets a metadata entry atomically with the records: after a crash the journal has either all of them or
     /// none. An empty value removes the key. A batch without records is allowed, and synced at once.
     pub fn set_metadata(&mut self, key: &[u8], value: &[u8]) -> Result<()> {
@@ -206,6 +215,7 @@ impl Batch {
     /// Removes all records and metadata.
     pub fn clear(&mut self) {
         self.metadata.clear();
+        self.senders.clear();
         self.bytes.clear();
         self.crcs.clear();
     }
@@ -229,6 +239,10 @@ impl Batch {
         self.bytes.len().saturating_sub(MARK_BYTES)
     }
 
+    fn records(&self) -> u32 {
+        u32::try_from(self.crcs.len()).expect("a batch has fewer bytes than this can count")
+    }
+
     pub(crate) fn metadata(&self) -> Vec<(Vec<u8>, Vec<u8>)> {
         self.metadata.clone()
     }
@@ -237,9 +251,9 @@ impl Batch {
     /// and the data records, preceded by the mark if one is given. Only a batch with records can have a mark.
     pub(crate) fn number(&mut self, first: u64, salt: u32, mark: Option<Mark>) -> (Vec<u8>, &[u8]) {
         let mut metadata = Vec::new();
-        if !self.metadata.is_empty() {
-            let records = u32::try_from(self.crcs.len()).expect("a batch has fewer bytes than this can count");
-            let mut payload = metadata::head(records, false);
+        if !self.metadata.is_empty() || !self.senders.is_empty() {
+            let mut payload = metadata::head(self.records(), false);
+            self.senders.encode(&mut payload);
             self.metadata.iter().for_each(|(key, value)| metadata::push_entry(&mut payload, key, value));
             encode_control(&mut metadata, Kind::Metadata, first, 0, &payload, salt);
         }

@@ -59,7 +59,7 @@ pub(super) fn start(feed: &Feed, path: PathBuf) {
             if bytes == 0 {
                 break;
             }
-            let batch = batch_of(&feed, &mut entries, &buffer[..bytes]);
+            let batch = batch_of(&feed, None, &mut entries, &buffer[..bytes]);
             if !batch.is_empty() && !write(&feed, batch).await {
                 return;
             }

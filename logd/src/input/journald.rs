@@ -231,6 +231,7 @@ async fn follow(feed: &Feed) -> Result<(), FollowError> {
             } else {
                 let truncated = one_line(entry.line.as_bytes(), feed.max_line_bytes, &mut line);
                 feed.count_truncated(truncated.into());
+                batch.set_sender(entry.sender);
                 feed.push(&mut batch, entry.time_us, &line);
             }
             if let Some((name, number)) = sequence(&entry.cursor) {
@@ -302,6 +303,8 @@ struct Entry {
     /// In the format of RFC 5424.
     line: String,
     time_us: u64,
+    /// The id of the user who logged it. Only journald can set this field, and the kernel's entries lack it.
+    sender: Option<u32>,
     /// The machine that logged it.
     machine: Option<String>,
     output: Option<ContainerOutput>,
@@ -361,6 +364,7 @@ fn parse(entry: &[u8], with_origin: bool, with_containers: bool) -> Option<Entry
         cursor,
         line,
         time_us,
+        sender: entry["_UID"].as_str().and_then(|id| id.parse().ok()),
         machine: field("_MACHINE_ID"),
         output: if with_containers { ContainerOutput::of(&entry, time_us, origin) } else { None },
     })

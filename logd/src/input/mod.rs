@@ -3,8 +3,11 @@
 //! Every log has a unix socket of its own, for `logd send` and for services that want acknowledgements.
 //! `input` in `logd.toml` adds another source. What each source guarantees until a line is in the journal is
 //! in docs/daemons/logs.md; from the journal on, every line is delivered exactly once.
+//!
+//! The unix sockets and journald store each line with the user who has sent it. cidr relies on that.
 
 mod container;
+mod credentials;
 mod drops;
 pub mod entries;
 mod fifo;
@@ -166,8 +169,9 @@ impl Feed {
 }
 
 /// The complete entries of one piece of input as a batch.
-pub(crate) fn batch_of(feed: &Feed, entries: &mut Entries, bytes: &[u8]) -> Batch {
+pub(crate) fn batch_of(feed: &Feed, sender: Option<u32>, entries: &mut Entries, bytes: &[u8]) -> Batch {
     let (mut batch, now) = (Batch::new(), now_us());
+    batch.set_sender(sender);
     // Lines of the usual 200 bytes grow by an eighth as records.
     batch.reserve(bytes.len() + bytes.len() / 8);
     let counts = entries.feed(bytes, |entry| feed.push(&mut batch, now, entry));

@@ -20,7 +20,7 @@ use tokio_rustls::TlsAcceptor;
 
 use super::lines::one_line;
 use super::syslog::{Frames, Source, line_of};
-use super::{Feed, drops, listen};
+use super::{Feed, credentials, drops, listen};
 use crate::log::{Outcome, Receipt};
 use crate::path::now_us;
 
@@ -128,6 +128,7 @@ pub(super) fn start_unix(feed: &Feed, path: PathBuf, node: &str) {
         let bind = || {
             listen::prepare_path(&path)?;
             let socket = UnixDatagram::bind(&path)?;
+            credentials::request(&socket)?;
             listen::allow_all_users(&path)?;
             listen::remove_at_stop(&feed, &path, &socket)?;
             let _ = setsockopt(&socket, sockopt::RcvBuf, &SOCKET_BUFFER_BYTES);
@@ -135,11 +136,13 @@ pub(super) fn start_unix(feed: &Feed, path: PathBuf, node: &str) {
         };
         let Some(socket) = listen::until_bound(&feed, &what, bind).await else { return };
         let mut messages = Messages::new(&feed);
+        let mut receiver = credentials::Receiver::new();
         let mut buffer = vec![0; DATAGRAM_BYTES];
         loop {
             let stopped = feed.stop.run_until_cancelled(socket.readable()).await.is_none();
             for _ in 0..CHUNK_DATAGRAMS {
-                let Ok(bytes) = socket.try_recv(&mut buffer) else { break };
+                let Ok((bytes, user)) = receiver.try_receive(&socket, &mut buffer) else { break };
+                messages.batch.set_sender(Some(user));
                 messages.add(&buffer[..bytes], &node, true);
             }
             if !messages.send().await || stopped {

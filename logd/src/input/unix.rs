@@ -29,7 +29,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::entries::{ENTRY_QUIET, Entries};
 use super::lines::Lines;
-use super::{Feed, batch_of, listen};
+use super::{Feed, batch_of, credentials, listen};
 use crate::log::{Outcome, Receipt, SourcePosition};
 use crate::path::now_us;
 
@@ -132,12 +132,13 @@ async fn wait_for_acks(receipts: &mut Vec<Receipt>) -> bool {
 }
 
 async fn serve_plain(mut reader: OwnedReadHalf, mut buffer: Vec<u8>, mut filled: usize, feed: &Feed) {
+    let sender = Some(credentials::user_of(reader.as_ref()));
     let mut entries = Entries::new(feed.max_line_bytes, feed.multiline.as_ref());
     let mut unacknowledged = Vec::new();
     let mut final_reads = FINAL_READS;
     let mut is_quiet = false;
     loop {
-        let mut batch = batch_of(feed, &mut entries, &buffer[..filled]);
+        let mut batch = batch_of(feed, sender, &mut entries, &buffer[..filled]);
         if std::mem::take(&mut is_quiet) {
             let now = now_us();
             entries.finish_entry(|entry| feed.push(&mut batch, now, entry));
@@ -170,6 +171,7 @@ async fn serve_plain(mut reader: OwnedReadHalf, mut buffer: Vec<u8>, mut filled:
         }
     }
     let (mut batch, now) = (Batch::new(), now_us());
+    batch.set_sender(sender);
     let counts = entries.finish(|entry| feed.push(&mut batch, now, entry));
     feed.count_truncated(counts.truncated);
     if !batch.is_empty()
@@ -271,9 +273,11 @@ async fn serve_acknowledged(
     });
     let mut lines = Lines::new(feed.max_line_bytes.saturating_add(21));
     let mut numbered = NumberedLines { feed, last, batch: Batch::new(), error: None, is_refusable: false };
+    let sender = Some(credentials::user_of(reader.as_ref()));
     let mut from = end + 1;
     loop {
         let now = now_us();
+        numbered.batch.set_sender(sender);
         numbered.batch.reserve(filled + filled / 8);
         let counts = lines.feed(&buffer[from.min(filled)..filled], |line| numbered.add(line, now));
         feed.count_truncated(counts.truncated);

@@ -3,6 +3,7 @@
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 
+use super::access::{Exposure, Readers};
 use super::create::{check_url, discover};
 use super::error::{At, Result, WorktreeError};
 use super::fs_at;
@@ -67,6 +68,16 @@ impl WorkingCopy {
 
     pub fn mounts(&self) -> &[Mount] {
         self.inner.mounts()
+    }
+
+    /// Says whether all users can read it.
+    pub fn exposure(&self) -> Result<Exposure> {
+        self.inner.exposure()
+    }
+
+    /// Locks all but these readers out of both trees and the stores. Idempotent.
+    pub fn close(&self, readers: Readers) -> Result<()> {
+        self.inner.close(readers)
     }
 
     /// Changes the remote and its CA for plain `git`.

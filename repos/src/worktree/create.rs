@@ -3,6 +3,7 @@
 use std::os::fd::AsRawFd as _;
 use std::path::{Path, PathBuf};
 
+use super::access::{Readers, close_directory};
 use super::error::{At, Result, WorktreeError};
 use super::fault;
 use super::fs_at;
@@ -37,7 +38,7 @@ fn check_mounts(mounts: &[Mount]) -> Result<Vec<Mount>> {
     Ok(sorted)
 }
 
-/// Refuses a URL with a password, because `.git/config` is readable by all users.
+/// Refuses a URL with a password, because all readers of the working copy can read `.git/config`.
 pub(crate) fn check_url(url: &str) -> Result<()> {
     let authority = url.split_once("://").map_or("", |(_, rest)| rest.split('/').next().unwrap_or(""));
     let has_password = authority.rsplit_once('@').is_some_and(|(user, _)| user.contains(':'));
@@ -69,7 +70,7 @@ impl Inner {
         // Left by an interrupted creation, or by a working copy whose tree was removed.
         clear(&state_dir)?;
         let settings = Settings { version: VERSION, mounts, ownership: options.ownership };
-        let made = build(&root, &parent, &name, &state_dir, settings, existed);
+        let made = build(&root, &parent, &name, &state_dir, settings, options.readers, existed);
         if made.is_err() {
             let _ = clear(&state_dir);
         }
@@ -156,12 +157,16 @@ fn build(
     name: &[u8],
     state_dir: &Path,
     settings: Settings,
+    readers: Option<Readers>,
     existed: bool,
 ) -> Result<Inner> {
     let parent_fd = fs_at::open_dir(parent).at("open", parent)?;
     let mode = 0o755 & !settings.ownership.umask | 0o700;
     fs_at::ensure_dir_at(&parent_fd, &state_name(name), mode).at("create", state_dir)?;
     let state_fd = fs_at::open_dir(state_dir).at("open", state_dir)?;
+    if let Some(readers) = readers {
+        close_directory(&state_fd, readers).at("close", state_dir)?;
+    }
     for dir in ["objects", SAVED] {
         let mode = if dir == SAVED { 0o700 } else { mode };
         fs_at::ensure_dir_at(&state_fd, dir.as_bytes(), mode).at("create", &state_dir.join(dir))?;
@@ -200,6 +205,9 @@ fn build(
             .at("set permissions of", root)?;
         std::fs::remove_dir(root).at("replace", root)?;
         fault::point("create.root-removed");
+    }
+    if let Some(readers) = readers {
+        close_directory(&tree.mounts[0].dir, readers).at("close", root)?;
     }
     std::fs::rename(made.spare_path(), root).at("create", root)?;
     rustix::fs::fsync(&made.parent_fd).at("sync", parent)?;

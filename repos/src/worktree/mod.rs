@@ -10,7 +10,7 @@
 //! ```text
 //! <wc>/                     the tree of the outer repository; `.git` is a real directory, branch `main`
 //! <wc>/global/              a nested repository with its own `.git`, ignored by the outer one
-//! <parent>/.<name>.eccfg/   private state beside <wc>, mode 0700:
+//! <parent>/.<name>.eccfg/   private state beside <wc>:
 //!   copy.json               mounts, ownership; written by `create` and `remount`
 //!   lock                    flock, held by the process that changes anything; its content names the holder
 //!   objects/<repo>.git      a bare store per repository; `.git/objects/info/alternates` of both trees names it
@@ -32,6 +32,7 @@
 //! * A local edit is carried over by a three-way merge (base = upstream base, ours = local, theirs = the new
 //!   commit), refused before anything changes, or saved under `saved/`. It is never dropped silently.
 //!   If plain git has brought `main` to a later upstream commit, the merge has that commit as its base.
+//! * No update opens a closed working copy (see `access`).
 //! * Nothing runs `git`, and no credential is ever written.
 //!
 //! # Local edits during an update
@@ -61,6 +62,7 @@
 //! Clean/smudge filters and end-of-line conversion (`.git/info/attributes` disables them: files are byte for
 //! byte as committed), submodules, extended attributes, sparse checkouts.
 
+mod access;
 mod bases;
 mod compare;
 mod copy;
@@ -104,6 +106,7 @@ mod treeindex;
 mod types;
 mod watch;
 
+pub use access::{Exposure, Readers};
 pub use copy::{Exchanged, Staged, WorkingCopy};
 pub use directory::{DirectoryFile, check_directory};
 pub use error::WorktreeError;

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::access::Readers;
 use crate::{Oid, RepoPath};
 
 /// A repository and where it appears in the working copy.
@@ -45,6 +46,8 @@ pub struct CreateOptions {
     /// The repositories; one of them at `""`.
     pub mounts: Vec<Mount>,
     pub ownership: Ownership,
+    /// `None`: the umask of `ownership` decides.
+    pub readers: Option<Readers>,
 }
 
 /// The upstream commit that a mount's files are based on.

@@ -583,7 +583,8 @@ fn saved_edits_outlive_the_tree() {
     std::fs::remove_dir_all(&root).unwrap();
     assert!(matches!(WorkingCopy::open(&root), Err(WorktreeError::NotAWorkingCopy(_))));
     for _ in 0..2 {
-        let options = CreateOptions { mounts: fixture.wc.mounts().to_vec(), ownership: Ownership::default() };
+        let options =
+            CreateOptions { mounts: fixture.wc.mounts().to_vec(), ownership: Ownership::default(), readers: None };
         let made = WorkingCopy::create(&root, options).unwrap();
         assert_eq!(made.base("default").unwrap(), None);
         assert_eq!(made.saved().unwrap(), saved);

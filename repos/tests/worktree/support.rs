@@ -30,7 +30,7 @@ pub fn mounts() -> Vec<Mount> {
 }
 
 pub fn options() -> CreateOptions {
-    CreateOptions { mounts: mounts(), ownership: Ownership::default() }
+    CreateOptions { mounts: mounts(), ownership: Ownership::default(), readers: None }
 }
 
 /// Options without any fsync.

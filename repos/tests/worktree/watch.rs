@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::Command;
 
-use repos::worktree::{Scan, Settled, StageOptions, WorkingCopy};
+use repos::worktree::{Exposure, Readers, Scan, Settled, StageOptions, WorkingCopy};
 
 use super::support::*;
 
@@ -452,4 +452,23 @@ fn kernel_watch_limit_is_handled() {
     let mut command = Command::new("unshare");
     command.args(["-Ur", "sh", "-c", script]).arg(std::env::current_exe().unwrap());
     tiers::assert_child_passes(command.args(tiers::child_arguments(LIMITED)));
+}
+
+#[test]
+fn no_update_opens_a_closed_working_copy() {
+    let mut fixture = fixture();
+    assert_eq!(fixture.wc.exposure().unwrap(), Exposure::Open);
+    fixture.wc.close(Readers::OwnerOnly).unwrap();
+    let state = fixture.wc.state_dir().to_owned();
+    for round in 1..4 {
+        if round == 3 {
+            std::fs::remove_dir_all(state.join("spare")).unwrap();
+        }
+        update(&mut fixture, round);
+        for directory in [fixture.root(), &state, &state.join("spare")] {
+            let found = directory.metadata().unwrap().permissions().mode() & 0o777;
+            assert_eq!(found, 0o700, "{} in round {round}", directory.display());
+        }
+    }
+    assert_eq!(fixture.wc.exposure().unwrap(), Exposure::Closed);
 }

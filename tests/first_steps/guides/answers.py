@@ -8,7 +8,7 @@ import subprocess
 import sys
 from http.client import HTTPSConnection
 
-TOKEN = subprocess.check_output(["eccfg", "token", "create", "answers"], text=True).strip()
+TOKEN = subprocess.check_output(["eccfg", "token", "create", "answers", "--role", "admin"], text=True).strip()
 TLS = ssl.create_default_context(cafile="/var/lib/eccluster/ecconfigd/ca.pem")
 SERVER = HTTPSConnection("localhost", 2027, context=TLS)
 FILES = ["postfix/tls.pem", "postfix/sasl_passwd", "dkimkeys/mail.private", "smtp-users/app@example.com"]

@@ -74,7 +74,7 @@ fn start_cluster(machines: &Machines) {
     }
     call(machines, "admin", "install_package; log_in");
     for name in &SERVERS[1..] {
-        let token = call(machines, "admin", "eccfg node token");
+        let token = call(machines, "admin", "eccfg node token --as-server");
         let join = format!("eccluster join {} --server https://10.78.0.1:2027 --as-server", token.trim());
         call(machines, name, &format!("install_package; {join}"));
     }

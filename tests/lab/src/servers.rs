@@ -224,7 +224,7 @@ impl Lab {
     }
 
     pub fn join_token(&self) -> String {
-        self.eccfg_ok(&["node", "token"]).trim().to_owned()
+        self.eccfg_ok(&["node", "token", "--as-server"]).trim().to_owned()
     }
 
     /// A token for a new node that takes over this name.

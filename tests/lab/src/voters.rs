@@ -49,7 +49,7 @@ impl Ecconfigd {
     /// Creates a token and joins a server to the cluster.
     fn join(&self, number: usize) {
         let token = eccluster(self.dir.path())
-            .args(["eccfg", "node", "token", "--username", "admin", "--server", &self.url(0), "--ca"])
+            .args(["eccfg", "node", "token", "--as-server", "--username", "admin", "--server", &self.url(0), "--ca"])
             .arg(self.data(0).join("ca.pem"))
             .arg("--password-file")
             .arg(self.data(0).join("admin-password"))

@@ -9,7 +9,7 @@ case $(dovecot --version) in
   *) key='ssl_server_key_file = ' passdb='passdb other' ;;
 esac
 own=dovecot/conf.d/99-own.conf
-openssl genrsa -out dovecot/other.key 2048
+allow private_keys; openssl genrsa -out dovecot/other.key 2048
 echo "$key/etc/dovecot/other.key" > $own; refuse 'cannot use its certificate or key'
 printf '%s {\n driver = nosuch\n}\n' "$passdb" > $own; refuse 'cannot use its settings for authentication'
 printf 'service imap-login {\n inet_listener more {\n  port = 8099\n }\n}\n' > $own; warns '8099) failed'

@@ -11,5 +11,5 @@ eventually health
 
 # It also loads its certificate only for a client.
 echo 'MAIN_TLS_ENABLE = yes' >> exim/exim4.conf.localmacros; refuse 'cannot use its certificate or key'
-openssl req -x509 -nodes -subj /CN=n1 -keyout exim/exim.key -out exim/exim.crt
+allow private_keys; openssl req -x509 -nodes -subj /CN=n1 -keyout exim/exim.key -out exim/exim.crt
 echo 'MAIN_TLS_ENABLE = yes' >> exim/exim4.conf.localmacros; accept_quietly

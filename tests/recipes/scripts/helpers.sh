@@ -6,6 +6,8 @@ trap 'echo "$BASH_SOURCE:$LINENO failed: $BASH_COMMAND (from line ${BASH_LINENO[
 commit() { (cd ~/conf; eccfg commit --add-all --delete-all -m Change --wait --timeout 5m) > ~/printed 2>&1; }
 save() { rm -rf ~/good; cp -a ~/conf/default ~/good; }
 accept() { commit; save; }
+# allow KIND: the gate accepts the private_keys or the passwords of this test.
+allow() { echo "allow_$1 = ['default/**']" > ~/conf/.gate.toml; }
 # Reverts the newest commit.
 undo() {
   local newest=$(eccfg log --repo default --limit 1 | sed -n 's/^\(r[0-9]*\) .*/\1/p')

@@ -7,7 +7,7 @@ signs() { postsuper -d ALL; echo 'From: a@page.example' | sendmail root; eventua
 
 # Keys and tables change without a restart.
 start=$(start_of opendkim)
-mkdir dkimkeys; openssl genrsa -out dkimkeys/one 2048
+allow private_keys; mkdir dkimkeys; openssl genrsa -out dkimkeys/one 2048
 printf 'Domain page.example\nSelector one\nKeyFile /etc/dkimkeys/one\n' >> opendkim/opendkim.conf; accept
 signs s=one
 sed -i '/^Domain/,$d' opendkim/opendkim.conf

@@ -21,6 +21,7 @@ echo 'ssl = off' > "$main/conf.d/tls.conf"; warns 'saved and replaced .*/pg_hba.
 [ "$(grep -c warning: ~/printed)" = 1 ]
 
 # Certificates. The server accepts a key with the recipe's mode only from root.
+allow private_keys
 for name in old new; do
   openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout ~/$name.key -out ~/$name.pem -subj /CN=$name
 done

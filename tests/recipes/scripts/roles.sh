@@ -45,6 +45,7 @@ password_follows_its_secret() {
   as notes "$first"; not as notes second-value
 
   # A rollback changes it back.
+  allow passwords
   echo 'timeout = "10s"' >> services.toml
   echo "verify = ['sh', '-c', '! PGPASSWORD=broken-value psql -w -h 127.0.0.1 -U notes -c select']" >> services.toml; accept
   not secret notes-db broken-value; said 'verify of db failed'

@@ -1,6 +1,8 @@
 //! Checks the changed files with the generator, and their units with systemd. The machine may have invalid quadlets.
 
 use std::collections::BTreeSet;
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use agent_machine::error::{Error, Result, fail_on};
@@ -61,7 +63,9 @@ fn unread_drop_ins(generated: &Generated, step: &Step) -> Vec<String> {
 
 /// The generator copies sections such as `[Service]` without checking them.
 fn ignored_lines(quadlet: &Quadlet) -> Result<Vec<String>> {
-    let scratch = tempfile::tempdir().map_err(|error| Error::file("write to", &std::env::temp_dir(), error))?;
+    // Other users must not read the unit.
+    let scratch = tempfile::Builder::new().permissions(Permissions::from_mode(0o700)).tempdir();
+    let scratch = scratch.map_err(|error| Error::file("write to", &std::env::temp_dir(), error))?;
     let file = scratch.path().join(&quadlet.unit);
     std::fs::write(&file, &quadlet.text).map_err(|error| Error::file("write", &file, error))?;
     let file = file.display().to_string();

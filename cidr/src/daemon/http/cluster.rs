@@ -17,7 +17,7 @@ use super::App;
 use super::access::peer_of;
 use super::events::RemoveParameters;
 use super::query::CountParameters;
-use crate::alarms::{Alarms, BlockedEntry};
+use crate::alarms::{Alarms, BlockedEntry, Login};
 use crate::daemon::deliver;
 use crate::daemon::exchange::{Events, Position, WAIT};
 use crate::delivery::Delivery;
@@ -119,5 +119,19 @@ pub(super) async fn merge_blocked(State(app): State<App>, body: Bytes) -> Result
     let entries: Vec<BlockedEntry> =
         serde_json::from_slice(&body).map_err(|error| HttpError::bad_request(error.to_string()))?;
     let merged = blocking(move || app.service.merge_blocked(&entries)).await;
+    merged.map(|()| "ok\n").map_err(|error| unavailable(&error))
+}
+
+/// The recent logins that this node knows.
+pub(super) async fn logins(State(app): State<App>) -> Result<Json<Vec<Login>>, HttpError> {
+    let logins = blocking(move || app.service.with_alarms(|alarms, _| alarms.spared().logins())).await;
+    logins.map(Json).map_err(|error| unavailable(&error))
+}
+
+/// Takes over the logins that another node has seen.
+pub(super) async fn merge_logins(State(app): State<App>, body: Bytes) -> Result<&'static str, HttpError> {
+    let logins: Vec<Login> =
+        serde_json::from_slice(&body).map_err(|error| HttpError::bad_request(error.to_string()))?;
+    let merged = blocking(move || app.service.with_alarms(|alarms, now| alarms.merge_logins(&logins, now))).await;
     merged.map(|()| "ok\n").map_err(|error| unavailable(&error))
 }

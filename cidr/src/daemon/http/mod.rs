@@ -57,6 +57,7 @@ pub fn router(service: Arc<Service>, accounts: Option<Accounts>, stop: Cancellat
         .route("/cluster/count", get(cluster::count))
         .route("/cluster/events", get(cluster::events))
         .route("/cluster/interfaces", get(cluster::interfaces))
+        .route("/cluster/logins", get(cluster::logins).post(cluster::merge_logins))
         .route("/cluster/remove", post(cluster::remove))
         .route(
             "/cluster/blocked",

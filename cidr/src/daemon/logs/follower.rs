@@ -12,10 +12,12 @@ use jiff::tz::TimeZone;
 use logd_journal::{Item, JournalError, Reader, Record, View};
 
 use super::SUBSCRIBER;
+use super::users::Users;
+use crate::alarms::Login;
 use crate::daemon::backlog::Backlog;
 use crate::daemon::line_clocks::{Ahead, Clocks, TOLERANCE_S, ZONE_STEP_S};
 use crate::lines::times::{AHEAD_S, Basis, LineTime, line_time, time_in_zone};
-use crate::lines::{Match, Matcher, Rule, without_origin};
+use crate::lines::{Match, Matcher, Rule, Sender, without_origin};
 use crate::positions::{LogPosition, next_record};
 use crate::service::Service;
 use crate::service::findings::LINES_OLD;
@@ -47,13 +49,25 @@ struct Batch {
     spans: Vec<Range<usize>>,
     /// By match: the time in the zone that its series names.
     in_zone: BTreeMap<usize, i64>,
+    logins: Vec<Login>,
 }
 
 impl Batch {
-    fn add(&mut self, record: &Record<'_>, is_backlog: bool, matcher: &mut Matcher, machine: &TimeZone) {
+    fn add(
+        &mut self,
+        record: &Record<'_>,
+        sender: Sender<'_>,
+        is_backlog: bool,
+        matcher: &mut Matcher,
+        machine: &TimeZone,
+    ) {
         let (received, first) = ((record.time_us / 1_000_000) as i64, self.matches.len());
         let stored = String::from_utf8_lossy(record.payload);
-        matcher.line(&stored, record.sequence, received, &mut self.matches);
+        if let Some(address) = matcher.line(&stored, sender, record.sequence, received, &mut self.matches) {
+            // A login is recent for days, so a wrong zone does not matter.
+            let written = time_in(record, machine).map_or(received, |time| time.written);
+            self.logins.push(Login { address: address.into(), time: written.min(received) });
+        }
         for (index, found) in self.matches.iter_mut().enumerate().skip(first) {
             // Unless the line names its time.
             found.time_is_certain = !is_backlog;
@@ -79,6 +93,7 @@ pub struct Follower<'a> {
     pub(super) reader: Reader,
     settings: Arc<Settings>,
     pub(super) matcher: Matcher,
+    users: Users,
     clocks: Clocks,
     backlog: Backlog,
     /// The first record that may raise an alarm. A journal that replaces another one begins with the followed files,
@@ -122,6 +137,7 @@ impl<'a> Follower<'a> {
             reader,
             settings,
             matcher,
+            users: Users::new(),
             clocks,
             backlog,
             first_new: if is_replaced { u64::MAX } else { 0 },
@@ -162,7 +178,10 @@ impl<'a> Follower<'a> {
         let Self { service, log, .. } = *self;
         let mut batch = self.read_batch()?;
         self.set_times(&mut batch)?;
-        let Batch { lines, matches, .. } = batch;
+        let Batch { lines, matches, logins, .. } = batch;
+        if !logins.is_empty() {
+            service.with_alarms(|alarms, now| alarms.add_own_logins(&logins, now));
+        }
         if lines > 0 {
             self.last_read = service.wall_clock();
         }
@@ -208,7 +227,8 @@ impl<'a> Follower<'a> {
                     if !is_backlog {
                         self.first_new = self.first_new.min(record.sequence);
                     }
-                    batch.add(&record, is_backlog, &mut self.matcher, &machine);
+                    let sender = self.users.sender(record.sender);
+                    batch.add(&record, sender, is_backlog, &mut self.matcher, &machine);
                 }
             }
             batch.lines += 1;
@@ -218,7 +238,7 @@ impl<'a> Follower<'a> {
 
     /// Decides when the matches of a batch count, and whether alarms may rely on that.
     fn set_times(&mut self, batch: &mut Batch) -> Result<(), JournalError> {
-        let Batch { lines, matches, times, spans, in_zone } = batch;
+        let Batch { lines, matches, times, spans, in_zone, .. } = batch;
         if let Some(moved) = (!matches.is_empty()).then(|| self.backlog.moved_after()).flatten() {
             times.iter_mut().for_each(|line| line.is_backlog |= line.received > moved);
             matches.iter_mut().for_each(|found| found.time_is_certain &= found.time <= moved);
@@ -363,13 +383,15 @@ fn skip_before(
     backlog: &mut Backlog,
 ) -> Result<(), JournalError> {
     let (mut times, zone) = (Vec::new(), TimeZone::system());
+    let mut users = Users::new();
     let mut reader = view.reader(first.saturating_sub(SKIPPED_LINES).max(view.first()?))?;
     while reader.position().next < first
         && let Some(item) = reader.next_item()?
     {
         if let Item::Record(record) = item {
             let is_backlog = backlog.includes(&record);
-            matcher.skip(&String::from_utf8_lossy(record.payload), (record.time_us / 1_000_000) as i64);
+            let sender = users.sender(record.sender);
+            matcher.skip(&String::from_utf8_lossy(record.payload), sender, (record.time_us / 1_000_000) as i64);
             times.extend(time_in(&record, &zone).map(|time| LineTime { is_backlog, ..time }));
         }
     }

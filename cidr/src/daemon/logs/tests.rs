@@ -31,6 +31,7 @@ fn service(dir: &Path) -> Arc<Service> {
     let alarm = Some(Alarm { count: ALARM as u32, within: hour, ..Alarm::default() });
     let mut settings = Settings::none();
     settings.version = "1".into();
+    settings.cidr.blocked.block_private = true;
     settings.rules = vec![crate::lines::Rule::new("fail", &source).unwrap()];
     let source = Some(source);
     settings.cidr.series.insert("fail".into(), Series { source, monitor: Monitor::default(), persist: false, alarm });
@@ -225,7 +226,7 @@ fn assumed_zones_are_reported_with_their_hosts() {
     let report = serde_json::to_value(service.log_reports.all(std::iter::empty())).unwrap();
     let expected = serde_json::json!({
     "log": "auth", "lines": 2, "matched": 2, "without_address": 0, "maybe_forged": 0, "age_unknown": 2,
-        "zone_assumed": 2, "zone_assumed_for": ["gate"],
+        "zone_assumed": 2, "zone_assumed_for": ["gate"], "wrong_sender": 0,
     });
     assert_eq!(report["fail"], expected);
 }

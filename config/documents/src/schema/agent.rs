@@ -309,7 +309,8 @@ fn resolve_service(raw: RawService, path: &KeyPath, check: &mut Checker<'_>) -> 
         verify: raw.verify,
         watch,
         stay_connected: raw.stay_connected.unwrap_or(false),
-        runs_commands: raw.runs_commands.unwrap_or(false),
+        // A forgotten key must not make every committer root.
+        runs_commands: raw.runs_commands.unwrap_or(true),
         data: raw.data.unwrap_or_default(),
         settle,
         timeout,

@@ -113,8 +113,9 @@ pub struct Boot {
     /// The owner of the working copies that the agent creates, as `user`, `user:group` or `:group`; the names
     /// are resolved on this machine.
     pub owner: Option<String>,
-    /// Permissions of group and others that are removed from everything in the working copy.
-    pub umask: FileMode,
+    /// Permissions of group and others that are removed from everything in the working copy. Without it, the working
+    /// copy is closed to other users.
+    pub umask: Option<FileMode>,
     /// The time for one template. One that takes longer is tried again.
     pub template_time: HumanDuration,
     /// The memory for one template.
@@ -165,7 +166,7 @@ impl Default for Boot {
             reload_config_on_update: true,
             poll: HumanDuration::from_secs(60),
             owner: None,
-            umask: FileMode(0o022),
+            umask: None,
             template_time: TEMPLATE_TIME,
             template_memory: TEMPLATE_MEMORY,
             managed: false,
@@ -195,8 +196,7 @@ impl Schema for Boot {
         if poll < HumanDuration::from_secs(1) {
             check.refuse(&KeyPath::keys(["poll"]), "poll must be at least 1s");
         }
-        let umask = raw.umask.unwrap_or(default.umask);
-        if umask.0 & !0o077 != 0 {
+        if raw.umask.is_some_and(|umask| umask.0 & !0o077 != 0) {
             check.refuse(&KeyPath::keys(["umask"]), "only permissions of group and others can be removed");
         }
         let template_time = raw.template_time.unwrap_or(default.template_time);
@@ -225,7 +225,7 @@ impl Schema for Boot {
             reload_config_on_update: raw.reload_config_on_update.unwrap_or(default.reload_config_on_update),
             poll,
             owner: raw.owner,
-            umask,
+            umask: raw.umask,
             template_time,
             template_memory,
             managed: raw.managed.unwrap_or(default.managed),

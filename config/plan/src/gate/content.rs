@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use super::rules::{self, GateRules};
 use super::syntax::{Language, check_syntax};
-use super::{ChangeKind, Collector, FilesError, Mistake, Proposal, ProposedRepo, duplicates, keys, nodes, unrendered};
+use super::{ChangeKind, Collector, FilesError, Mistake, Proposal, ProposedRepo, duplicates, nodes, unrendered};
 use config_documents::Document;
 use config_documents::files::MAX_DOCUMENT_BYTES;
 use config_documents::secrets::{self, Reference};
@@ -57,9 +57,6 @@ impl FileChecker<'_, '_> {
         }
         if let Some(note) = unrendered::secret_call(self.repo, path, &data) {
             self.collector.note(Mistake { repo: self.repo.to_owned(), ..note });
-        }
-        if keys::suspect_line(&data).is_some() {
-            self.collector.with_private_keys.push((self.repo.to_owned(), path.to_owned()));
         }
         if let Some(mistake) = lfs_pointer(path, &data) {
             self.refuse_if_new(path, vec![mistake], |data| lfs_pointer(path, data).into_iter().collect())?;

@@ -149,7 +149,6 @@ fn run_in_worker(
         Some(Ok(answer)) => {
             let answer: Answer = serde_json::from_str(&answer).map_err(|error| FilesError::new(path, error))?;
             collector.is_over_limit |= answer.is_over_limit;
-            collector.with_private_keys.extend(answer.with_private_keys);
             collector.add_report(Report {
                 mistakes: answer.mistakes,
                 more: answer.more,
@@ -181,10 +180,8 @@ pub(crate) fn perform_job(files: &dyn Files, request: &str) -> Result<String, Fi
     let proposal = Proposal { repos, nodes: job.nodes.clone(), meanwhile: job.meanwhile.clone() };
     job.stage.run(&proposal, &mut collector)?;
     let is_over_limit = collector.is_over_limit;
-    let with_private_keys = std::mem::take(&mut collector.with_private_keys);
     let Report { mistakes, more, notes, .. } = collector.report();
-    Ok(serde_json::to_string(&Answer { mistakes, more, notes, is_over_limit, with_private_keys })
-        .expect("mistakes are JSON"))
+    Ok(serde_json::to_string(&Answer { mistakes, more, notes, is_over_limit }).expect("mistakes are JSON"))
 }
 
 /// A [`Proposal`] without its trees.
@@ -209,7 +206,6 @@ struct Answer {
     more: usize,
     notes: Vec<Mistake>,
     is_over_limit: bool,
-    with_private_keys: Vec<(String, String)>,
 }
 
 impl Job {

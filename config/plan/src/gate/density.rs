@@ -13,7 +13,7 @@ const MAX_PARTS: usize = 500_000;
 /// Each takes up to a megabyte in a daemon, and milliseconds in the gate.
 const MAX_PATTERNS: usize = 1000;
 /// The keys of our documents whose values are compiled.
-const PATTERN_KEYS: [&str; 8] = [
+const PATTERN_KEYS: [&str; 9] = [
     "pattern",
     "patterns",
     "series_include",
@@ -22,6 +22,7 @@ const PATTERN_KEYS: [&str; 8] = [
     "multiline",
     "skip_syntax",
     "allow_private_keys",
+    "allow_passwords",
 ];
 
 pub(super) fn check(proposal: &Proposal<'_>, collector: &mut Collector) -> Result<(), FilesError> {

@@ -23,11 +23,12 @@ mod block_lists;
 pub(crate) mod cidr;
 mod content;
 mod costly;
+mod credentials;
 mod density;
 mod duplicates;
 pub(crate) mod essential;
-mod keys;
 mod layers;
+mod local_facts;
 pub(crate) mod never_lists;
 mod nodes;
 mod paths;
@@ -39,6 +40,7 @@ mod services;
 mod syntax;
 mod template_inputs;
 mod tree;
+mod units;
 mod unread;
 mod unrendered;
 
@@ -52,10 +54,9 @@ pub(crate) use cidr::FIREWALL_LISTS;
 pub use config_documents::{Files, FilesError, Mistake};
 pub use costly::WasAccepted;
 pub(crate) use costly::perform_job;
-pub use keys::{KeyRules, UnlimitedFiles};
+pub use credentials::{CredentialRules, SearchHistory, UnlimitedFiles};
 pub use paths::oversized;
 pub(crate) use plans::is_new_mistake;
-pub use rules::{FILE as RULES_FILE, REFUSING_KEYS};
 use serde::{Deserialize, Serialize};
 pub use syntax::check_syntax;
 pub use tree::{Tree, check_tree, unparsable_templates};
@@ -207,41 +208,36 @@ pub struct Context<'a> {
 /// Validates a change. Blocks while it reads files. An error means that a tree could not be read; invalid
 /// content results in mistakes.
 pub fn check(proposal: &Proposal<'_>, context: Context<'_>) -> Result<Report, FilesError> {
-    check_limited(proposal, context, &BTreeMap::new())
+    check_with_history(proposal, context, &BTreeMap::new(), &|_| Ok(()))
 }
 
-/// The same for a proposal whose trees refuse to read large files. `unlimited` has its changed repositories.
-pub fn check_limited(
+/// The same on a server, which has the history, and whose trees refuse to read large files. `unlimited` has the changed
+/// repositories.
+pub fn check_with_history(
     proposal: &Proposal<'_>,
     context: Context<'_>,
     unlimited: &BTreeMap<String, UnlimitedFiles<'_>>,
-) -> Result<Report, FilesError> {
-    check_with_history(proposal, context, unlimited, context.was_accepted)
-}
-
-/// `was_committed` says whether the history is known to have a file, so that its private keys are not new.
-fn check_with_history(
-    proposal: &Proposal<'_>,
-    context: Context<'_>,
-    unlimited: &BTreeMap<String, UnlimitedFiles<'_>>,
-    was_committed: WasAccepted<'_>,
+    search_history: SearchHistory<'_>,
 ) -> Result<Report, FilesError> {
     let Context { limits, may_quote, was_accepted, .. } = context;
+    let precedents = credentials::Precedents { proposal, unlimited, search_history };
     let mut collector = Collector::default();
     paths::check(proposal, limits, &mut collector);
     if collector.is_empty() {
         // A change that exceeds a limit is not read at all.
         costly::check(proposal, was_accepted, &mut collector)?;
         services::check_templates(proposal, context, &mut collector)?;
-        keys::check(proposal, unlimited, was_committed, &mut collector)?;
+        credentials::check(precedents, &mut collector)?;
     }
     if collector.is_empty() {
         template_inputs::check(proposal, limits, &mut collector)?;
+        local_facts::check(proposal, was_accepted, &mut collector)?;
     }
     if collector.is_empty() {
         // Templates of invalid documents would only repeat their mistakes.
         let mut withheld = Collector::default();
-        collector.unaffected = plans::check(proposal, context, if may_quote { &mut collector } else { &mut withheld })?;
+        let receiver = if may_quote { &mut collector } else { &mut withheld };
+        collector.unaffected = plans::check(proposal, context, precedents, receiver)?;
         if !withheld.is_empty() {
             collector.add(Mistake::whole("", "a template with hidden inputs cannot be rendered"));
         }
@@ -289,8 +285,6 @@ struct Collector {
     notes: BTreeSet<Mistake>,
     /// A file has too many keys or patterns to be parsed.
     is_over_limit: bool,
-    /// The changed files with private keys, by repository and path. A worker cannot judge them: it lacks the history.
-    with_private_keys: Vec<(String, String)>,
     unaffected: BTreeSet<String>,
 }
 

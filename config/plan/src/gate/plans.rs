@@ -13,9 +13,11 @@ use config_documents::{MemoryFiles, Mistakes, Mounted, Overlay};
 use config_templates::{FILE_RULES, RULES_FILE, rendered_name};
 use ec_wire::units::HumanDuration;
 
+use super::credentials::Precedents;
 use super::essential;
 use super::nodes::in_repo;
 use super::rendered::RenderedSyntax;
+use super::units::UnitSecrets;
 use super::{Collector, Context, Files, FilesError, GLOBAL, Mistake, Proposal, ProposedRepo};
 use crate::change::{changed_names, first_changed, may_redeclare};
 use crate::error::unless_mistake;
@@ -27,6 +29,7 @@ use crate::{Change, Comparison, FileDiff, Names, NodeSpec, PlanDiff, PlanError, 
 pub(super) fn check(
     proposal: &Proposal<'_>,
     context: Context<'_>,
+    precedents: Precedents<'_>,
     collector: &mut Collector,
 ) -> Result<BTreeSet<String>, FilesError> {
     let Context { nodes, limits, former_trees, claims_revert, .. } = context;
@@ -62,6 +65,7 @@ pub(super) fn check(
             claims_revert,
             budget: &budget,
             syntax: RenderedSyntax::new(own.files, global.files),
+            units: UnitSecrets::new(comparison, precedents),
             whole_directories: Listings::default(),
             new: BTreeMap::new(),
             old: BTreeMap::new(),
@@ -168,6 +172,7 @@ struct Checker<'a> {
     claims_revert: bool,
     budget: &'a Budget,
     syntax: RenderedSyntax<'a>,
+    units: UnitSecrets<'a>,
     whole_directories: Listings,
     /// Mistakes with their nodes. Several templates may have the same one, from a file that they include.
     new: BTreeMap<Mistake, BTreeSet<&'a str>>,
@@ -280,6 +285,13 @@ impl<'a> Checker<'a> {
     }
 
     fn check_batch(&mut self, Batch { node, mut templates }: Batch<'a>) -> Result<(), FilesError> {
+        for Template { after, before } in &templates {
+            if !self.budget.is_spent()
+                && let Some(mistake) = self.units.refusal(after, before.as_deref())?
+            {
+                self.add(node, mistake.into(), None)?;
+            }
+        }
         // One request to a worker suffices for all that only have to render.
         let mut plain: Vec<&PlannedFile<'_>> = templates.iter().map(|template| template.after.as_ref()).collect();
         plain.retain(|file| !RenderedSyntax::applies(file));

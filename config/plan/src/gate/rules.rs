@@ -1,5 +1,5 @@
-//! `.gate.toml` at the root of a repository: files whose text the gate does not check, and what it does about private
-//! keys.
+//! `.gate.toml` at the root of a repository: files whose text the gate does not check, and what it does about
+//! credentials.
 //!
 //! It is a file of the repository, so it has the same editors and the same history as the files that it
 //! exempts. It never covers the documents of our own programs, nor anything
@@ -9,6 +9,7 @@ use globset::{GlobSet, GlobSetBuilder};
 use serde::Deserialize;
 
 use super::Files;
+use crate::credentials::Kind;
 use config_documents::decode::decode;
 use config_documents::location::{Location, Position};
 use config_documents::schema::values::PathGlob;
@@ -16,23 +17,23 @@ use config_documents::{Document, FilesError, Mistake, Mistakes};
 
 /// Its path in a repository.
 pub const FILE: &str = ".gate.toml";
-/// The content with which a repository refuses private keys.
-pub const REFUSING_KEYS: &str = "private_keys = \"refuse\"\n";
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Raw {
     skip_syntax: Option<Vec<PathGlob>>,
-    private_keys: Option<KeyPolicy>,
+    private_keys: Option<Policy>,
     allow_private_keys: Option<Vec<PathGlob>>,
+    passwords: Option<Policy>,
+    allow_passwords: Option<Vec<PathGlob>>,
 }
 
-/// What the gate does about a new private key.
+/// What the gate does about a new credential.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(super) enum KeyPolicy {
-    #[default]
+pub(super) enum Policy {
     Note,
+    #[default]
     Refuse,
 }
 
@@ -40,8 +41,10 @@ pub(super) enum KeyPolicy {
 #[derive(Debug, Default)]
 pub(super) struct GateRules {
     skip_syntax: GlobSet,
-    pub(super) private_keys: KeyPolicy,
+    pub(super) private_keys: Policy,
     allow_private_keys: GlobSet,
+    pub(super) passwords: Policy,
+    allow_passwords: GlobSet,
 }
 
 impl GateRules {
@@ -59,6 +62,8 @@ impl GateRules {
             skip_syntax: glob_set(raw.skip_syntax)?,
             private_keys: raw.private_keys.unwrap_or_default(),
             allow_private_keys: glob_set(raw.allow_private_keys)?,
+            passwords: raw.passwords.unwrap_or_default(),
+            allow_passwords: glob_set(raw.allow_passwords)?,
         })
     }
 
@@ -67,8 +72,21 @@ impl GateRules {
         self.skip_syntax.is_match(path)
     }
 
-    pub(super) fn allows_private_key(&self, path: &str) -> bool {
-        self.allow_private_keys.is_match(path)
+    /// Whether such a credential is meant to be at this path.
+    pub(super) fn allows(&self, kind: Kind, path: &str) -> bool {
+        match kind {
+            Kind::PrivateKey => self.allow_private_keys.is_match(path),
+            Kind::Password(_) => self.allow_passwords.is_match(path),
+            Kind::SecretInUnit => false,
+        }
+    }
+
+    pub(super) fn policy(&self, kind: Kind) -> Policy {
+        match kind {
+            Kind::PrivateKey => self.private_keys,
+            Kind::Password(_) => self.passwords,
+            Kind::SecretInUnit => Policy::Refuse,
+        }
     }
 }
 

@@ -4,8 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::{
-    Change, Context, Files, FilesError, GLOBAL, Mistake, Proposal, ProposedRepo, RegisteredNode, Report,
-    check_with_history,
+    Change, Context, Files, FilesError, GLOBAL, Mistake, Proposal, ProposedRepo, RegisteredNode, Report, check,
 };
 use crate::Planner;
 use crate::error::unless_mistake;
@@ -49,7 +48,7 @@ pub fn check_tree(tree: &Tree<'_>, context: Context<'_>) -> Result<Report, Files
         repos.insert(GLOBAL.to_owned(), global);
     }
     let proposal = Proposal { repos, nodes: tree.nodes.clone(), meanwhile: None };
-    let report = check_with_history(&proposal, context, &BTreeMap::new(), &|_, _| false)?;
+    let report = check(&proposal, context)?;
     let from_root = |mistakes: Vec<Mistake>| {
         let shown = |mistake: Mistake| {
             if is_global { Mistake { repo: String::new(), ..mistake } } else { with_root_path(mistake) }

@@ -15,6 +15,7 @@ use ec_wire::error::Chain;
 use repos::RepoPath;
 use repos::worktree::WorkingCopy;
 
+use super::credentials::Advice;
 use super::receivers::{self, Receivers};
 use super::{Args, Proposal, has_committed_nothing, nothing_adopted, preview};
 use crate::commands::commit;
@@ -81,10 +82,26 @@ pub(super) async fn run(
         Receivers::new()
     });
     receivers::announce(&receivers, &node, args, cx)?;
+    let advice = advice_for(&found);
     if args.dry_run {
+        advice.show_before_gate(cx);
         return preview(&proposals, &receivers, cx);
     }
-    commit_found(found, args, &node, &wc, agent, cx).await
+    let committed = commit_found(found, args, &node, &wc, agent, cx).await;
+    if matches!(committed, Err(CommandError::Refused { .. })) {
+        advice.show_after_refusal(cx);
+    }
+    committed
+}
+
+fn advice_for(found: &Found) -> Advice {
+    let mut advice = Advice::default();
+    for file in &found.files {
+        if let Content::File { data, .. } = &file.content {
+            advice.add(&file.path, &file.layer, data);
+        }
+    }
+    advice
 }
 
 async fn find_receivers(

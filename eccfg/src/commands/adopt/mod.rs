@@ -2,6 +2,7 @@
 
 mod absence;
 mod conflict;
+mod credentials;
 mod local;
 mod receivers;
 pub(super) mod remote;

@@ -9,6 +9,7 @@ use ec_wire::text::printable;
 use ec_wire::{CommandRequest, NodeInfo, RevisionSpec};
 use repos::{Mode, RepoPath};
 
+use super::credentials::Advice;
 use super::{Args, Proposal, absence, nothing_adopted, preview, receivers};
 use crate::client::ConfigClient;
 use crate::commands::commit::{self, Delivery, RepoPart, Request};
@@ -44,7 +45,9 @@ pub(super) async fn run(args: &Args, node: &str, cx: &mut Context<'_>) -> Result
     let proposals: Vec<Proposal> = work.files.iter().map(proposal_of).collect();
     let receivers = receivers::find(&client, node, &proposals).await?;
     receivers::announce(&receivers, node, args, cx)?;
+    let advice = advice_for(&work);
     if args.dry_run || proposals.is_empty() {
+        advice.show_before_gate(cx);
         return preview(&proposals, &receivers, cx);
     }
 
@@ -55,6 +58,9 @@ pub(super) async fn run(args: &Args, node: &str, cx: &mut Context<'_>) -> Result
     let stored = commit::store(&delivery, request, args.message_for(node), &client, None, cx).await;
     if stored.is_err() {
         mark_edits(&client, node, &work, Mark::Undone).await;
+    }
+    if matches!(stored, Err(CommandError::Refused { .. })) {
+        advice.show_after_refusal(cx);
     }
     match stored {
         Err(CommandError::Conflict { paths, .. }) if !paths.is_empty() => {
@@ -105,6 +111,16 @@ pub(super) fn decode(version: &FileVersion) -> Result<(Mode, Vec<u8>), CommandEr
         .ok()
         .zip(version.data())
         .ok_or_else(|| CommandError::failed("the node has sent an invalid file"))
+}
+
+fn advice_for(work: &HandWork) -> Advice {
+    let mut advice = Advice::default();
+    for file in &work.files {
+        if let Some(data) = file.on_node.as_ref().and_then(FileVersion::data) {
+            advice.add(&file.path, &file.to, &data);
+        }
+    }
+    advice
 }
 
 fn proposal_of(file: &HandFile) -> Proposal {

@@ -15,10 +15,10 @@ use crate::commands::bootstrap::check_out;
 use crate::commands::login::stored::issuer_file;
 use crate::context::{Context, DEFAULT_SUBCLUSTER, blocking};
 use crate::error::{CommandError, diagnose};
+use crate::git;
+use crate::ownership::Permissions;
 use crate::working_copy::{self, CopyMetadata};
-use crate::{git, ownership};
 
-const UMASK: u32 = 0o022;
 const OTHER_DIRECTORY_HINT: &str = "the invitation was not used; name another directory with --wc DIR";
 
 /// Returns the working copy of this cluster that is at `root` already. Fails if anything else is in the
@@ -53,7 +53,7 @@ pub(super) async fn create(
     };
     let servers = client.api().servers().iter().map(ToString::to_string).collect();
     let info = CopyMetadata { servers, subcluster, node: None, username: None };
-    match check_out(root, &info, ownership::ownership(None, UMASK), client, cx).await {
+    match check_out(root, &info, Permissions::default(), client, cx).await {
         Ok((wc, _)) => Ok(Some(wc)),
         Err(error) => {
             let message = format!("you are logged in, but the checkout has failed: {}", diagnose(&error).message);

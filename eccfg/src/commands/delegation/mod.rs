@@ -141,7 +141,10 @@ async fn send_line(
 ) -> Result<u8, CommandError> {
     let Selection { nodes, subcluster, label, with_names } = selection;
     let timeout = timeout.of(parsed);
-    let request = CommandRequest { command, nodes, subcluster, label, timeout: Some(timeout.to_string()) };
+    let mut request =
+        CommandRequest { command, nodes, subcluster, label, all: false, timeout: Some(timeout.to_string()) };
+    // Only the commands that broadcast come without a selector.
+    request.all = !request.has_selector();
     let sent = client.send_command(&request, parsed.declaration.changes).await?;
     follow(client, &sent, timeout.get(), with_names, cx).await
 }

@@ -107,7 +107,7 @@ impl Checkout {
         let failure = "the attributes of the files cannot be read";
         let root = self.dir.join(rev_parse(&self.dir, "--show-cdup", failure)?);
         // An index of its own has the attributes of the commit, whatever the working tree has.
-        let scratch = tempfile::tempdir().map_err(no_file)?;
+        let scratch = crate::scratch::directory().map_err(no_file)?;
         let index = scratch.path().join("index");
         let mut command = git::command(&root);
         command.env("GIT_INDEX_FILE", &index).args(["-c", "core.splitIndex=false", "read-tree", &self.head.id]);

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use config_documents::location::KeyPath;
 use config_documents::schema::cluster::{RawCluster, RawNode};
 use config_documents::secrets::{Reference, path_of};
+use config_plan::credentials;
 use config_plan::templates::{Dialect, Edition, NEWEST_RULES, RULES_FILE, Rules};
 use ec_wire::SecretGrant;
 use repos::worktree::WorkingCopy;
@@ -92,6 +93,7 @@ impl Draft {
 
         let mut draft = Self { layers, listing, root, documents, nodes: Vec::new() };
         draft.note_other_variables(&paths);
+        draft.note_credentials();
         draft.add_nodes()?;
         draft.add_rules(force)?;
         Ok(draft)
@@ -105,6 +107,16 @@ impl Draft {
             if path.exists() && !replaced.contains(&path) {
                 self.layers.notes.push(format!("{} stays, and can give hosts other values", path.display()));
             }
+        }
+    }
+
+    /// Names the passwords that were in no vault. The servers refuse them.
+    fn note_credentials(&mut self) {
+        for (path, text) in &self.documents {
+            let path = path.strip_prefix(&self.root).unwrap_or(path).to_string_lossy();
+            let mut found = credentials::find(&path, text.as_bytes());
+            found.dedup_by_key(|credential| credential.line);
+            self.layers.notes.extend(found.iter().map(|credential| credential.refusal(&path).to_string()));
         }
     }
 

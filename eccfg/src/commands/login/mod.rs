@@ -78,6 +78,7 @@ pub(super) async fn create_token(
         paths: Vec::new(),
         read: Vec::new(),
         secrets: Vec::new(),
+        metrics: false,
     };
     Ok(client.create_token(&request).await?)
 }

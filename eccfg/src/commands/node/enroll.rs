@@ -16,7 +16,7 @@ use crate::settings::read_secret;
 
 /// Make this machine a node of the cluster
 ///
-/// Exchanges a token of `eccfg node token --client` for a key and a certificate. The token is sent only after the
+/// Exchanges a token of `eccfg node token` for a key and a certificate. The token is sent only after the
 /// server has proved that it belongs to the cluster that issued the token. With the default identity, the
 /// servers are written to /etc/eccluster/boot.toml, unless it exists.
 #[derive(clap::Args, Debug)]

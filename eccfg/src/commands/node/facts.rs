@@ -88,8 +88,13 @@ async fn ask(
     cx: &mut Context<'_>,
 ) -> Result<(BTreeMap<String, Answer>, u8), CommandError> {
     let timeout = Some(format!("{}s", TIMEOUT.as_secs()));
-    let request =
-        CommandRequest { command: "agent facts".into(), nodes: nodes.to_vec(), timeout, ..CommandRequest::default() };
+    let request = CommandRequest {
+        command: "agent facts".into(),
+        nodes: nodes.to_vec(),
+        all: nodes.is_empty(),
+        timeout,
+        ..CommandRequest::default()
+    };
     let command = client.send_command(&request, true).await?;
     let events = Mutex::new(Vec::new());
     let collect = |event: &CommandEvent, _: &mut Context<'_>| {

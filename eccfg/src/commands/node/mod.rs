@@ -71,7 +71,7 @@ impl Wait {
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:
   eccfg node list
-  eccfg node token --client --node web4")]
+  eccfg node token --node web4")]
 pub struct Args {
     #[command(subcommand)]
     command: NodeCommand,

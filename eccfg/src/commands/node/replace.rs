@@ -15,7 +15,7 @@ use crate::error::CommandError;
 /// a member. Without a terminal, prints only a one-time token for `eccluster join --as-server --server HOST`, unless you
 /// pass --command.
 ///
-/// For a node without a server, use `eccfg node token --client --node NODE`.
+/// For a node without a server, use `eccfg node token --node NODE`.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:
   eccfg node replace n3
@@ -42,7 +42,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     let client = cx.connect_as(Access::User).await?;
     let answer = match client.replace_node(&args.node).await {
         Err(error) if error.status() == Some(404) => {
-            let hint = format!("for a node without a server, run `eccfg node token --client --node {}`", args.node);
+            let hint = format!("for a node without a server, run `eccfg node token --node {}`", args.node);
             return Err(CommandError::caused_by(format!("{} is no server", args.node), error).or_hint(&hint));
         }
         answer => answer?,

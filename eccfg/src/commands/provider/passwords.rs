@@ -4,6 +4,7 @@ use ec_daemon::client::Call;
 use ec_wire::logins::{PasswordAccounts, PasswordAccountsRequest, is_provider_account};
 
 use crate::client::ConfigClient;
+use crate::commands::password::TokenChoice;
 use crate::connect::Access;
 use crate::context::Context;
 use crate::error::CommandError;
@@ -12,8 +13,8 @@ const PATH: &str = "/api/v1/password-accounts";
 
 /// Show or limit which accounts may log in with a password
 ///
-/// Setting a limit revokes the logins of all other local accounts. The tokens that they have created for programs stay
-/// valid.
+/// Setting a limit revokes the logins of all other local accounts. If those accounts have tokens for programs, you have
+/// to pass --end-tokens or --keep-tokens.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:
   eccfg provider passwords --only admin")]
@@ -24,6 +25,8 @@ pub struct Args {
     /// Allow all local accounts
     #[arg(long, conflicts_with = "only")]
     all: bool,
+    #[command(flatten)]
+    tokens: TokenChoice,
 }
 
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
@@ -35,7 +38,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     } else if args.only.is_empty() {
         client.api().get_json(PATH).await?
     } else {
-        let request = PasswordAccountsRequest { only: args.only.clone() };
+        let request = PasswordAccountsRequest { only: args.only.clone(), end_tokens: args.tokens.ends() };
         let mut excluded: Vec<String> = client.users().await?.into_iter().map(|user| user.name).collect();
         excluded.retain(|name| !is_provider_account(name) && !args.only.contains(name));
         client.api().send(Call::put(PATH).json(&request)?).await?;

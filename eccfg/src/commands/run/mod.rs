@@ -56,7 +56,7 @@ pub struct Args {
     /// Run it on so many nodes at a time [default: all]; restart always takes one
     #[arg(long, value_name = "NUMBER", requires = "command")]
     at_a_time: Option<NonZeroUsize>,
-    /// Let restart start a service that was stopped, and load edits by hand
+    /// Let restart start a service that was stopped, and load edits by hand. It needs `control`
     #[arg(long, requires = "command")]
     force: bool,
 }

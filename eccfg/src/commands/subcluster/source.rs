@@ -41,9 +41,7 @@ impl Source {
         } else {
             return Err(CommandError::failed(format!("{from} does not exist")).or_hint("name a directory or a URL"));
         };
-        let dir = tempfile::Builder::new()
-            .prefix("eccfg-import-")
-            .tempdir()
+        let dir = crate::scratch::directory()
             .map_err(|error| CommandError::caused_by("no directory for a copy could be made", error))?;
         let copy = dir.path().join("copy.git");
         let mut clone = git::command(here);

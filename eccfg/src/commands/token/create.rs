@@ -12,12 +12,15 @@ use crate::error::CommandError;
 /// Print a new API token of your account
 ///
 /// Prints the token and nothing else. It cannot be shown again. Programs pass it with --token-file or ECCFG_TOKEN, or
-/// as a bearer token over HTTP, and act under your name. Without --role, --path or --read, it can do all that your
-/// account can. A token created with another token expires or is revoked with that parent, unless the parent is the
-/// token of `eccfg login`.
+/// as a bearer token over HTTP, and act under your name. Without a limit, it can do all that your account can. So an
+/// administrator has to name a limit, or ask for all permissions with --role admin.
+///
+/// A token created with another token expires or is revoked with that parent. A token created with the login of
+/// `eccfg login` outlasts that login, unless the login is revoked.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:
-  eccfg token create ci --path default:default/web --ttl 30d > token.txt")]
+  eccfg token create ci --path default:default/web --ttl 30d > token.txt
+  eccfg token create prometheus --metrics --ttl 365d > token.txt")]
 pub struct Args {
     /// What it is for, as `eccfg token list` shows it
     #[arg(value_name = "NAME")]
@@ -25,7 +28,7 @@ pub struct Args {
     /// How long the token is valid, such as 30d [default: 90d]
     #[arg(long, value_name = "DURATION")]
     ttl: Option<HumanDuration>,
-    /// Limit the token to this role [default: your own permissions]
+    /// Limit the token to this role
     #[arg(long, value_enum)]
     role: Option<Role>,
     /// Allow it to write only these files, or with --role reader to read only these
@@ -37,6 +40,9 @@ pub struct Args {
     /// Allow it only to set new values of this secret; repeat it for more
     #[arg(long = "secret", value_name = "[REPO:]NAME", conflicts_with_all = ["role", "paths", "read"])]
     secrets: Vec<String>,
+    /// Allow it only to read the servers' metrics
+    #[arg(long, conflicts_with_all = ["role", "paths", "read", "secrets"])]
+    metrics: bool,
 }
 
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
@@ -51,6 +57,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         paths: args.paths.clone(),
         read: args.read.clone(),
         secrets: args.secrets.iter().map(in_full).collect(),
+        metrics: args.metrics,
     };
     let created = client.create_token(&request).await?;
     if cx.ui.json() {
@@ -67,7 +74,8 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
              longer life, create it with the password of a local account"
         ));
     }
-    if args.role.is_none() && args.paths.is_empty() && args.read.is_empty() && args.secrets.is_empty() {
+    if args.role.is_none() && args.paths.is_empty() && args.read.is_empty() && args.secrets.is_empty() && !args.metrics
+    {
         cx.ui.note(
             "this token has no limits: it can do all that your account can. --role, --path and --read set limits",
         );

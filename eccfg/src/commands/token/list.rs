@@ -10,8 +10,9 @@ use crate::error::CommandError;
 
 /// List API tokens, without their secrets
 ///
-/// Administrators and auditors see the tokens of all users. A token expires or is revoked with its parent, the token
-/// that created it. USED is the day of the last use.
+/// Administrators and auditors see the tokens of all users. USED is the day of the last use. PARENT is the token or
+/// login that created a token, and whose revocation ends it. A login that has expired or logged out is listed as
+/// "(ended)" while such tokens are valid.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:
   eccfg token list")]
@@ -36,6 +37,7 @@ fn row(token: TokenInfo) -> Vec<String> {
         None => "unlimited".to_owned(),
     };
     let used = token.last_used.unwrap_or_else(|| "-".to_owned());
-    let parent = token.parent.unwrap_or_else(|| "-".to_owned());
-    vec![token.id, token.user, token.expires, used, parent, limits, token.name]
+    let parent = token.parent.or(token.creator).unwrap_or_else(|| "-".to_owned());
+    let expires = if token.ended { "(ended)".to_owned() } else { token.expires };
+    vec![token.id, token.user, expires, used, parent, limits, token.name]
 }

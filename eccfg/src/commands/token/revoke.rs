@@ -6,7 +6,7 @@ use crate::error::CommandError;
 
 /// Revoke API tokens, with immediate effect
 ///
-/// Any tokens that were created with these tokens are revoked too.
+/// Any tokens that were created with these tokens are revoked too. That also works for a login that has logged out.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:
   eccfg token revoke 3f9a1c07b2e4")]

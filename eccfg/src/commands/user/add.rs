@@ -83,7 +83,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         full_name: args.full_name.clone(),
         email: args.email.clone(),
         password: Some(password.expose().to_owned()),
-        end_tokens: false,
+        end_tokens: None,
     };
     let mut created = client.create_user(&args.name, &request).await?;
     if args.files_only {

@@ -11,7 +11,8 @@ use crate::error::CommandError;
 /// List the access that an account has set up and that survives revoking its logins
 ///
 /// Lists the accounts that it created, the passwords that it set, its OpenID mappings and its pools. The list also
-/// includes whatever those accounts set up in turn.
+/// includes whatever those accounts set up in turn. The account's own tokens for programs are listed too, because they
+/// end when you remove the account.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:
   eccfg user made alice@sso")]
@@ -29,7 +30,10 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         return Ok(0);
     }
     let mut rows = vec![["KIND", "NAME", "MADE BY"].map(str::to_owned).to_vec()];
-    rows.extend(items.into_iter().map(|item| vec![item.kind, item.name, item.by]));
+    for item in items {
+        let name = item.token.map_or(item.name, |token| token.describe());
+        rows.push(vec![item.kind, name, item.by]);
+    }
     cx.ui.lines(columns(&rows))?;
     cx.ui.note(format!(
         "`eccfg audit list --user {0} --action user -n 1000` shows the permissions that {0} has given to accounts, \

@@ -7,6 +7,7 @@ use super::{Limits, Role, limits_of, refuse_files_only_for, role_name};
 use crate::commands::password::{TokenChoice, new_password};
 use crate::commands::provider::passwords::exclusion_warning;
 use crate::commands::source::warn_of_lost_writers;
+use crate::commands::token;
 use crate::connect::Access;
 use crate::context::Context;
 use crate::error::CommandError;
@@ -15,6 +16,8 @@ use crate::error::CommandError;
 ///
 /// Settings that you do not name stay unchanged. --path, --read and --group each replace the previous list. --path
 /// '*:**' covers all files in all repositories.
+///
+/// A new password ends all logins and tokens of the account, unless you pass --keep-tokens.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:
   eccfg user set alice --group web")]
@@ -65,10 +68,8 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     {
         refuse_files_only_for(role)?;
     }
-    let end_tokens = match password {
-        Some(_) => args.tokens.offer(&client, &args.name, cx).await?,
-        None => args.tokens.end_tokens,
-    };
+    let end_tokens = args.tokens.ends().unwrap_or(password.is_some());
+    let ended = if end_tokens { token::of_programs(&client, &args.name).await? } else { Vec::new() };
     let given = |list: &Vec<String>| Some(list.clone()).filter(|list| !list.is_empty());
     let request = UserRequest {
         role: args.role.map(Into::into),
@@ -79,12 +80,13 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         full_name: args.full_name.clone(),
         email: args.email.clone(),
         password: password.map(|password| password.expose().to_owned()),
-        end_tokens,
+        end_tokens: Some(end_tokens),
     };
     let users = if args.role.is_some() { client.users().await? } else { Vec::new() };
     // The new password may end the caller's own login.
     let exclusion = if args.password_stdin { exclusion_warning(&client, &args.name).await } else { None };
     let mut changed = client.change_user(&args.name, &request).await?;
+    token::warn_of_ended(&ended, cx);
     if let Some(is_files_only) = args.files_only {
         client.set_files_only(&args.name, is_files_only).await?;
         changed.files_only = is_files_only;

@@ -193,7 +193,7 @@ impl Caller {
 
 /// The way back for a node that was removed or replaced.
 pub(crate) const ENROL_AGAIN: &str = "to use the machine again, run `eccfg node enroll --replace` on it with a token of \
-     `eccfg node token --client --node NAME`";
+     `eccfg node token --node NAME`";
 
 /// The same for a member of a pool.
 const JOIN_POOL_AGAIN: &str = "a pool's member that was removed for its silence enrols again by itself; after \

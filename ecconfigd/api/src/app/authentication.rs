@@ -123,6 +123,20 @@ impl App {
         Ok(Some(session.caller))
     }
 
+    /// Refuses a request for the metrics, which name nodes and their problems, unless it has a login or needs none.
+    pub async fn authorize_scrape(self: &Arc<Self>, parts: &mut Parts) -> Result<(), ApiError> {
+        let is_local = connection(&parts.extensions)?.remote.ip().to_canonical().is_loopback();
+        if is_local || self.core.accounts().has_open_metrics()? {
+            return Ok(());
+        }
+        match Caller::from_request_parts(parts, self).await {
+            Err(error) if error.code() == Code::Unauthorized => {
+                Err(error.hint("`eccfg token create NAME --metrics` creates a token for Prometheus"))
+            }
+            authenticated => authenticated.map(drop),
+        }
+    }
+
     /// The caller by the credentials of the request or by the certificate of its connection.
     pub async fn require_caller(&self, parts: &Parts) -> Result<Caller, ApiError> {
         let caller = self.authenticate(&parts.headers, &parts.extensions).await?;

@@ -222,14 +222,21 @@ impl App {
         let address: HostPort = request.address.parse().map_err(|error| invalid(format!("address: {error}")))?;
         let ValidToken { id: token, subcluster, scope } = find_join_token(self, &name, &request.token).await?;
         if scope.client_only {
-            let message = "the token was created with --client, and admits no server";
-            return Err(ApiError::new(Code::Forbidden, message).hint("it is still good for `eccfg node enroll`"));
+            let message = "the token was created without --as-server, and admits no server";
+            let hint =
+                "`eccfg node token --as-server` creates one that does; this one is still good for an ordinary node";
+            return Err(ApiError::new(Code::Forbidden, message).hint(hint));
         }
         let enrolment = self.enrolment_of_server(&name, &token, scope)?;
         let role = if request.learner { NodeRole::Learner } else { NodeRole::Voter };
         let contents = certificate_for(&name, &subcluster, role, Some(&address.to_string()));
         let contents = reached_at(contents, &self.without_names_of_others(&name, &request.names));
         let chain = self.sign(ca, &request.csr_pem, &contents)?;
+        let mut certificates = match self.core.nodes().get(&name) {
+            Ok(node) if request.is_enrolled && node.kind == NodeKind::Client => node.certificates.clone(),
+            _ => Vec::new(),
+        };
+        certificates.push(issued(&chain)?);
         let record = NodeRecord {
             name: name.clone(),
             subcluster: subcluster.clone(),
@@ -237,7 +244,7 @@ impl App {
             raft_id: None,
             address: Some(address.to_string()),
             joined_time_ms: now_ms(),
-            certificates: vec![issued(&chain)?],
+            certificates,
         };
         let key_sha256 = public_key_sha256(&chain.pem).map_err(|error| ApiError::internal(&error))?;
         let member =
@@ -263,7 +270,7 @@ impl App {
         })
     }
 
-    /// The record of a join. A client that becomes a server keeps its certificates, and with them what is known about
+    /// The record of a join. A client that becomes a server may keep its certificates, so it keeps what is known about
     /// their holder.
     fn enrolment_of_server(
         &self,
@@ -432,7 +439,7 @@ fn check_existing(existing: Option<&NodeRecord>, name: &NodeName, token: &ValidT
     if token.scope.node.is_none() {
         let message = format!(
             "the node {name} exists, and replacing it needs a token of \
-             `eccfg node token --client --node {name} --subcluster {subcluster}`"
+             `eccfg node token --node {name} --subcluster {subcluster}`"
         );
         return refuse(message, "this token is still good for a new name");
     }

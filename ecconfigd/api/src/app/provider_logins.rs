@@ -200,15 +200,26 @@ impl App {
         let is_bound_to_other =
             mappings.iter().any(|mapping| sent.contains(&mapping.claim) && !mapping.admits(&account, &sent));
         mappings.retain(|mapping| mapping.admits(&account, &sent));
-        if !mappings.is_empty() {
-            let claims = mappings.into_iter().map(|mapping| mapping.claim).collect();
+        let mut claims = Vec::new();
+        let mut foreign = Vec::new();
+        for mapping in mappings {
+            match self.core.people().mapping_issuer(&mapping.claim)? {
+                Some(other) if other != *issuer => foreign.push(format!("{} is mapped for {other}", mapping.claim)),
+                _ => claims.push(mapping.claim),
+            }
+        }
+        if !claims.is_empty() {
             return Ok(PersonRecord { account, issuer: issuer.clone(), subject: identity.subject.clone(), claims });
         }
         if known.is_some_and(|person| !person.claims.is_empty()) {
             self.core.people().exclude(&Actor::user(&account, None, address), &account).await?;
         }
         let sent = identity.describe(&provider.settings.groups_claim);
-        let error = if is_bound_to_other {
+        let error = if !foreign.is_empty() {
+            let message = format!("no mapping admits people of {issuer} with your claims: {}", foreign.join(", "));
+            ApiError::new(Code::Forbidden, message)
+                .hint("if the provider has changed, ask an administrator to repeat `eccfg provider map`")
+        } else if is_bound_to_other {
             let message = format!("your mail address is bound to another account. The provider has sent {sent}");
             ApiError::new(Code::Forbidden, message)
                 .hint("if the address is yours now, ask an administrator to unmap it, and to map it again")

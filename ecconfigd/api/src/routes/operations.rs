@@ -1,6 +1,6 @@
 //! Endpoints for operators and their tools: liveness, readiness, metrics, the OpenAPI document.
 //!
-//! None of these needs credentials or a permit: they must respond when nothing else does.
+//! None of these needs a permit, and only the metrics need credentials: they must respond when nothing else does.
 
 use std::sync::Arc;
 
@@ -11,7 +11,8 @@ use ec_daemon::http_server::metrics_response;
 use ec_wire::sync::blocking;
 use ec_wire::{Health, Problem};
 use ecconfigd_replica::core::Readiness;
-use http::{HeaderMap, HeaderValue, header};
+use http::request::Parts;
+use http::{HeaderValue, header};
 use utoipa_axum::router::OpenApiRouter;
 
 use crate::app::App;
@@ -57,16 +58,20 @@ async fn readyz(State(app): State<Arc<App>>) -> Result<Response, ApiError> {
 }
 
 /// Returns metrics for Prometheus, in OpenMetrics if `Accept` names it.
-#[utoipa::path(get, path = "/metrics", tag = "operations", operation_id = "metrics", security(()), responses(
+///
+/// Needs a login, such as a token for metrics, except from a loopback address. A cluster from an earlier release needs
+/// none until its first token for metrics is created.
+#[utoipa::path(get, path = "/metrics", tag = "operations", operation_id = "metrics", security(("basic" = []), ("bearer" = []), ("node" = []), ()), responses(
     (status = 200, description = "The metrics", content(
         (String = "text/plain"), (String = "application/openmetrics-text"),
     )),
 ))]
-async fn metrics(State(app): State<Arc<App>>, headers: HeaderMap) -> Result<Response, ApiError> {
+async fn metrics(State(app): State<Arc<App>>, mut parts: Parts) -> Result<Response, ApiError> {
+    app.authorize_scrape(&mut parts).await?;
     // Not on a reader's permit: metrics must be available when all readers are busy.
     let work = blocking(move || app.metrics.render(&app));
     let text = work.await.map_err(|error| ApiError::internal(&error))?;
-    Ok(metrics_response(&headers, text))
+    Ok(metrics_response(&parts.headers, text))
 }
 
 /// Returns this document.

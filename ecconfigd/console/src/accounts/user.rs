@@ -3,7 +3,7 @@
 use axum::response::{IntoResponse as _, Redirect, Response};
 use ec_daemon::client::escape;
 use ec_wire::logins::is_provider_account;
-use ec_wire::{AccountPermissions, AccountRole, Grant, GroupInfo, UserInfo, UserRequest};
+use ec_wire::{AccountPermissions, AccountRole, Grant, GroupInfo, TokenInfo, UserInfo, UserRequest};
 use ecconfigd_api::accounts::{Action, authorize};
 use ecconfigd_api::extract::Path;
 use ecconfigd_api::problem::ApiError;
@@ -25,6 +25,9 @@ struct User {
     /// Those that there are.
     #[serde(skip)]
     groups: Vec<String>,
+    /// The account's tokens for programs.
+    #[serde(skip)]
+    tokens: Vec<TokenInfo>,
     #[serde(skip)]
     is_new: bool,
     #[serde(skip)]
@@ -58,9 +61,12 @@ pub(super) async fn page(visit: Visit, Path(name): Path<String>) -> Result<Respo
 async fn show(visit: &Visit, info: UserInfo, is_new: bool, is_removable: bool) -> Result<Response, ApiError> {
     let groups: Vec<GroupInfo> = visit.get("/api/v1/groups").await?;
     let effective = if is_new { None } else { Some(permissions::read(visit, &info.name).await?) };
+    let mut tokens: Vec<TokenInfo> = visit.get("/api/v1/tokens").await?;
+    tokens.retain(|token| token.user == info.name && token.is_of_program());
     Ok(visit.show(&User {
         info,
         effective,
+        tokens,
         groups: groups.into_iter().map(|group| group.name).collect(),
         is_new,
         is_removable,
@@ -75,7 +81,7 @@ pub(super) async fn submit(Submission { visit, fields }: Submission) -> Result<R
         return Ok(Redirect::to("/accounts").into_response());
     }
     if fields.get("step") == "end" {
-        visit.send(Method::PATCH, &address, &UserRequest { end_tokens: true, ..UserRequest::default() }).await?;
+        visit.send(Method::PATCH, &address, &UserRequest { end_tokens: Some(true), ..UserRequest::default() }).await?;
         return Ok(Redirect::to("/accounts").into_response());
     }
     let Grant { role, paths, read, control } = grant::from_form(&fields)?;
@@ -89,7 +95,7 @@ pub(super) async fn submit(Submission { visit, fields }: Submission) -> Result<R
         full_name: text("full_name"),
         email: text("email"),
         password: text("password").filter(|password| !password.is_empty()),
-        end_tokens: fields.get("end_tokens") == "true",
+        end_tokens: if fields.get("keep_tokens") == "true" { Some(false) } else { None },
     };
     let method = if fields.get("step") == "create" { Method::POST } else { Method::PATCH };
     visit.send(method, &address, &request).await?;
@@ -118,8 +124,11 @@ impl Page for User {
                 (permissions::section("Effective permissions", effective))
             }
             @if manages(visit) {
-                @if is_provider_account(&info.name) { (end_of_logins(visit, &info.name)) } @else { (self.form(visit)) }
-                @if self.is_removable { (removal(visit, "/accounts/users", &info.name, "The tokens and sessions of this account end at once.")) }
+                @if is_provider_account(&info.name) {
+                    p { "This person logs in through the provider, and gets these permissions from its mappings." }
+                } @else { (self.form(visit)) }
+                @if !self.is_new { (self.end_of_logins(visit)) }
+                @if self.is_removable { (removal(visit, "/accounts/users", &info.name, &self.loss())) }
             }
         }
     }
@@ -153,22 +162,36 @@ impl User {
                 input #password name="password" type="password" autocomplete="new-password" required[self.is_new];
                 @if self.is_new { button.primary name="step" value="create" { "Create" } }
                 @else {
-                    label.check { input type="checkbox" name="end_tokens" value="true"; " End all tokens of this account" }
+                    p.hint { "If you set a password: " (self.loss()) }
+                    label.check { input type="checkbox" name="keep_tokens" value="true"; " Keep the tokens, because the old password was not stolen" }
                     button.primary name="step" value="change" { "Save" }
                 }
             }
         }
     }
-}
 
-fn end_of_logins(visit: &Visit, name: &str) -> Html {
-    html! {
-        form method="post" action="/accounts/users" {
-            input type="hidden" name="csrf" value=(visit.csrf());
-            input type="hidden" name="name" value=(name);
-            p { "This person logs in through the provider, and gets these permissions from its mappings." }
-            button name="step" value="end" { "End all logins and tokens" }
+    fn end_of_logins(&self, visit: &Visit) -> Html {
+        html! {
+            details.form {
+                summary { "End all logins and tokens" }
+                form method="post" action="/accounts/users" {
+                    input type="hidden" name="csrf" value=(visit.csrf());
+                    input type="hidden" name="name" value=(self.info.name);
+                    p { (self.loss()) }
+                    button.danger name="step" value="end" { "End all logins and tokens" }
+                }
+            }
         }
+    }
+
+    /// Says what stops working when the tokens of the account end.
+    fn loss(&self) -> String {
+        let mut text = "All logins and tokens of this account end at once.".to_owned();
+        if !self.tokens.is_empty() {
+            let tokens: Vec<String> = self.tokens.iter().map(TokenInfo::describe).collect();
+            text.push_str(&format!(" Programs lose these tokens: {}.", tokens.join(", ")));
+        }
+        text
     }
 }
 

@@ -202,6 +202,21 @@ impl Accounts<'_> {
         Ok(self.replicated.state().token_parent(id)?)
     }
 
+    /// The id of the login that has created a token, and whose revocation ends that token.
+    pub fn token_creator(self, id: &str) -> Result<Option<String>> {
+        Ok(self.replicated.state().token_creator(id)?)
+    }
+
+    /// The logins that have expired or logged out, and can still be revoked with the tokens that they have created.
+    pub fn ended_logins(self) -> Result<Vec<TokenRecord>> {
+        Ok(self.replicated.state().ended_logins()?)
+    }
+
+    /// Whether metrics need no login, because the cluster is from an earlier release and has had no token for them.
+    pub fn has_open_metrics(self) -> Result<bool> {
+        Ok(self.replicated.view().needs_upgrade() || self.replicated.state().has_open_metrics()?)
+    }
+
     /// Incremented whenever an account or token changes: credentials cached under an older value are stale.
     pub fn version(self) -> u64 {
         self.replicated.view().accounts

@@ -4,6 +4,7 @@ pub(crate) mod accounts;
 pub mod audit;
 pub(crate) mod authority;
 pub(crate) mod clearance;
+mod exposed;
 pub(crate) mod join_tokens;
 pub(crate) mod login_codes;
 pub(crate) mod people;

@@ -28,6 +28,11 @@ impl People<'_> {
         Ok(self.replicated.state().mappings()?)
     }
 
+    /// The only provider for which a mapping holds. `None` until the first login after the mapping was set.
+    pub fn mapping_issuer(self, claim: &Claim) -> Result<Option<String>> {
+        Ok(self.replicated.state().mapping_issuer(claim)?)
+    }
+
     /// Who has made each local account, including those that were removed.
     pub fn makers(self) -> Result<Vec<MakerRecord>> {
         Ok(self.replicated.state().makers()?)

@@ -14,6 +14,7 @@ use ec_wire::spec::{Declarations, DeclaredBy, DeclaredService};
 use ec_wire::sync::locked;
 use repos::Oid;
 
+use super::exposed::{self, Places, Scans};
 use crate::core::Core;
 use crate::entry::{Head, NodeName, NodeRecord, RepoName, RevisionRecord, VettingRecord};
 use crate::error::{Error, Result};
@@ -39,6 +40,9 @@ pub struct Review {
     pub planted: Remarks,
     /// Files in a service's directory that its entry of `install` does not name.
     pub left_out: Remarks,
+    /// The lines with passwords and private keys.
+    pub credentials: Places,
+    pub units_with_secrets: Places,
 }
 
 #[derive(Default)]
@@ -47,6 +51,7 @@ pub(crate) struct KnownReview(Mutex<Known>);
 #[derive(Default)]
 struct Known {
     histories: BTreeMap<RepoName, History>,
+    scans: Scans,
     /// What the review was made of.
     heads: Heads,
     nodes: Arc<BTreeMap<NodeName, Arc<NodeRecord>>>,
@@ -113,7 +118,11 @@ impl Core {
             return Ok(known.review.clone());
         }
         known.read_histories(state, &view)?;
-        let mut review = Review::default();
+        let mut review = Review {
+            credentials: known.scans.credentials(&view)?,
+            units_with_secrets: exposed::units_with_secrets(&view)?,
+            ..Review::default()
+        };
         for subcluster in view.targets.keys() {
             review.add(&view, subcluster, &known.histories)?;
         }

@@ -3,10 +3,12 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 
 use config_documents::files::MAX_DOCUMENT_BYTES;
+use config_plan::credentials::Unseen;
 use config_plan::gate::{self, ChangeKind, ProposedRepo, RegisteredNode};
 use repos::{Change, CheckError, Mode, Oid, Reader, RepoPath, TreeRules, Violation};
 
 use super::build::BatchBuilder;
+use super::precedents;
 use super::verdict::Recorder;
 use crate::entry::RepoName;
 use crate::error::{Error, Result};
@@ -90,7 +92,10 @@ pub(super) fn run(
         former_trees,
     };
     let unlimited = proposed.iter().map(|(name, repo)| (name.to_string(), unlimited_files(repo))).collect();
-    gate::check_limited(&proposal, context, &unlimited).map_err(Error::internal)
+    let search_history = |unseen: &mut Unseen| {
+        precedents::search(builder, unseen).map_err(|error| gate::FilesError::new("the history", error))
+    };
+    gate::check_with_history(&proposal, context, &unlimited, &search_history).map_err(Error::internal)
 }
 
 /// The gate reads no change that exceeds the limit of a file.

@@ -22,9 +22,10 @@ mod deployment_preview;
 mod dry_run;
 mod gate_check;
 mod pool_entries;
+mod precedents;
 mod proposer;
 mod push;
-mod pushed_keys;
+mod pushed_credentials;
 mod queue;
 mod secrets;
 #[cfg(test)]

@@ -2,7 +2,7 @@
 //!
 //! `main` only moves forward and is never deleted. Its newest tree is the only one that nodes check out, so
 //! the path rules and the gate validate that. Other branches, tags and notes move freely, and commits behind a
-//! tip stay as they are: they only must not harm a git client, or have a private key that the repository refuses.
+//! tip stay as they are: they only must not harm a git client, or have a credential that the repository refuses.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -17,7 +17,7 @@ use repos::{CheckError, ObjectKind, Oid, Reader, RefName, TreeRules};
 
 use super::build::{BatchBuilder, Decision};
 use super::gate_check::{self, Proposed};
-use super::pushed_keys::{self, PushedTip};
+use super::pushed_credentials::{self, PushedTip};
 use super::types::{Purpose, PushCommand, PushOutcome, PushRequest};
 use super::verdict::Verdict;
 use crate::entry::{
@@ -280,13 +280,12 @@ impl BatchBuilder {
             return Ok(Err(refused));
         }
         let tip = PushedTip { id: command.new, is_main: main };
-        if let Some((commit, mistake)) = pushed_keys::find(reader, tip, repo.record.head.commit)? {
-            let remedy = format!(
-                "Remove the key from the commit {}: a later deletion leaves it in the history.",
-                commit.short()
-            );
+        let head = repo.record.head.commit;
+        if let Some((commit, mistake)) = pushed_credentials::find(self, &request.repo, reader, tip, head)? {
+            let remedy =
+                format!("Remove it from the commit {}: a later deletion leaves it in the history.", commit.short());
             return Ok(Err(Refused {
-                reason: "a commit has a private key".into(),
+                reason: "a commit has a credential".into(),
                 lines: vec![mistake.to_string(), remedy],
             }));
         }

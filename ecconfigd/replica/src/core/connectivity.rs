@@ -211,7 +211,7 @@ impl Quorum<'_> {
         let message = reason.map(|why| {
             format!(
                 "this server is no longer a member of the cluster ({why}). Stop it; to use the machine again, run \
-                 `ecconfigd join` with an empty data directory and a token of `eccfg node token`"
+                 `ecconfigd join` with an empty data directory and a token of `eccfg node token --as-server`"
             )
         });
         let newly_isolated = connectivity.update(isolation, Instant::now());

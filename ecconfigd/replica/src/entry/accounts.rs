@@ -8,6 +8,9 @@ use serde::{Deserialize, Serialize};
 use super::paths::NO_FILES;
 use super::{RepoName, Role};
 
+/// The only path of a token for metrics. It is no pattern, so no client can name it, and it matches no file.
+const METRICS: &str = "metrics";
+
 /// Where a role holds. Patterns are `REPO:GLOB`, see [`super::PathSet`].
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Limits {
@@ -45,6 +48,17 @@ pub struct AccountRecord {
 pub struct GrantRecord {
     pub role: Role,
     pub limits: Limits,
+}
+
+impl GrantRecord {
+    /// The limit of a token that may only read the servers' metrics.
+    pub fn metrics() -> Self {
+        Self { role: Role::Reader, limits: Limits { paths: vec![METRICS.to_owned()], ..Limits::default() } }
+    }
+
+    pub fn is_metrics(&self) -> bool {
+        self.limits.paths == [METRICS]
+    }
 }
 
 /// Who causes an operation, and from where: an [`Actor`](crate::actor::Actor) in the log.

@@ -29,3 +29,6 @@ pub const VERDICTS: u32 = 6;
 pub const WAY_BACK: u32 = 7;
 /// Stops in place of reverts by the cluster.
 pub const PINS: u32 = 7;
+/// The records of ended logins, of open metrics and of each mapping's provider. A server that takes over the name of a
+/// node ends that node's certificates.
+pub const NARROW_CREDENTIALS: u32 = 7;

@@ -18,6 +18,7 @@ mod before_pins;
 mod continuity;
 mod delegation;
 mod diagnosis;
+mod ended_logins;
 mod files_only;
 mod invitations;
 mod join_tokens;
@@ -421,6 +422,11 @@ impl Applying<'_, '_> {
         if version == versions::PINS {
             self.convert_to_pins()?;
         }
+        if version == versions::NARROW_CREDENTIALS {
+            self.record_earlier_ended_logins()?;
+            self.bind_earlier_mappings()?;
+            self.keep_metrics_open()?;
+        }
         if version >= versions::WAY_BACK {
             let record = crate::entry::WayBackRecord { term: self.term, clock_ms: self.view.clock_ms };
             self.table.put_record(keys::WAY_BACK, &record)?;
@@ -712,6 +718,7 @@ impl Applying<'_, '_> {
             if token.expires_clock_ms <= now {
                 self.table.remove(&key)?;
                 self.remove_token_limit(&token.id)?;
+                self.record_ended_login(&token)?;
                 tokens_expired = true;
             }
         }
@@ -725,6 +732,7 @@ impl Applying<'_, '_> {
         }
         self.end_orphans()?;
         self.forget_creators_of_ended_tokens()?;
+        self.forget_ended_logins()?;
         self.remove_unused_terms()?;
         self.forget_uses_of_ended_tokens()?;
         for (key, upload) in self.table.scan::<Upload>(keys::UPLOADS)? {

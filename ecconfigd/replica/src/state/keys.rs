@@ -25,6 +25,7 @@
 //! user/<name>  account/<name>  group/<name>                   accounts; their limits; groups
 //! person/<name>                    the issuer and subject of a provider's account, and the claims that give permissions
 //! mapping/<kind> <value>           the permissions that a claim or a mail address gives
+//! mappingissuer/<kind> <value>     the provider at which a person has first logged in since that mapping was set
 //! maker/<name>                     who has created a local account, and who has set its password
 //! invitation/<name>                the id of the account's latest invitation among the tokens, and who has created it
 //! token/<id>  tokenlimit/<id>  ntoken/<id>                    API tokens; their limits; one-time tokens
@@ -32,6 +33,7 @@
 //! ntokenterms/<id>                 the date and the scope of a one-time token
 //! parent/<id>                      the id of the API token that created this API token or one-time token
 //! creator/<id>                     the same for a token without a parent: the token of `eccfg login` that created it
+//! endedlogin/<id>                  such a login after its expiry or logout, while tokens that it created are valid
 //! enrolment/<node>                 how a node was admitted, and the names that it gave
 //! pool/<name>                      the terms and tokens of a pool
 //! poolmember/<node>                its pool and address, and whether it has been healthy
@@ -164,6 +166,9 @@ pub(super) const TOKEN_LIMITS: &[u8] = b"tokenlimit/";
 pub(super) const TOKEN_USES: &[u8] = b"tokenuse/";
 pub(super) const TOKEN_PARENTS: &[u8] = b"parent/";
 pub(super) const TOKEN_CREATORS: &[u8] = b"creator/";
+pub(super) const ENDED_LOGINS: &[u8] = b"endedlogin/";
+/// Exists from the upgrade to version 7 until the first token for metrics is created.
+pub(super) const OPEN_METRICS: &[u8] = b"m/open-metrics";
 /// The older parts of the audit log, which are files.
 pub(super) const AUDIT_PARTS: &[u8] = b"auditpart/";
 
@@ -318,6 +323,10 @@ pub(super) fn mapping(claim: &Claim) -> Vec<u8> {
     join(&[MAPPINGS, claim.to_string().as_bytes()])
 }
 
+pub(super) fn mapping_issuer(claim: &Claim) -> Vec<u8> {
+    join(&[b"mappingissuer/", claim.to_string().as_bytes()])
+}
+
 pub(super) fn maker(account: &str) -> Vec<u8> {
     join(&[MAKERS, account.as_bytes()])
 }
@@ -344,6 +353,10 @@ pub(super) fn token_parent(id: &str) -> Vec<u8> {
 
 pub(super) fn token_creator(id: &str) -> Vec<u8> {
     join(&[TOKEN_CREATORS, id.as_bytes()])
+}
+
+pub(super) fn ended_login(id: &str) -> Vec<u8> {
+    join(&[ENDED_LOGINS, id.as_bytes()])
 }
 
 pub(super) fn enrolment(node: &NodeName) -> Vec<u8> {

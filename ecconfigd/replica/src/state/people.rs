@@ -2,7 +2,7 @@
 
 use super::db::{State, StateError};
 use super::keys;
-use crate::entry::{MakerRecord, MappingRecord, PersonRecord};
+use crate::entry::{Claim, MakerRecord, MappingRecord, PersonRecord};
 
 impl State {
     pub(crate) fn people(&self) -> Result<Vec<PersonRecord>, StateError> {
@@ -11,6 +11,10 @@ impl State {
 
     pub(crate) fn mappings(&self) -> Result<Vec<MappingRecord>, StateError> {
         self.scan(keys::MAPPINGS)
+    }
+
+    pub(crate) fn mapping_issuer(&self, claim: &Claim) -> Result<Option<String>, StateError> {
+        self.get(&keys::mapping_issuer(claim))
     }
 
     pub(crate) fn password_accounts(&self) -> Result<Option<Vec<String>>, StateError> {

@@ -25,6 +25,8 @@ pub struct Permissions {
     pub grants: Vec<Grant>,
     /// What a token is limited to.
     pub limit: Option<Grant>,
+    /// Whether this is a token for metrics. Any login may read those, and this one may do nothing else.
+    is_metrics_only: bool,
     /// Whether the account has the permission to read the audit log.
     pub is_auditor: bool,
     /// Whether the account is limited to the files. Unlike its other limits, that also holds for its groups.
@@ -50,12 +52,13 @@ impl Permissions {
         Self::new(vec![GrantRecord { role, limits: Limits::default() }], None)
     }
 
-    /// A record with a mistake grants nothing; the API accepts none.
+    /// A record with a mistake grants no file, and neither does the limit of a token for metrics.
     pub fn new(grants: Vec<GrantRecord>, limit: Option<GrantRecord>) -> Self {
         let grant = |record: &GrantRecord| Grant::new(record).unwrap_or_else(|_| Grant::nothing());
         Self {
             grants: grants.iter().map(grant).collect(),
             limit: limit.as_ref().map(grant),
+            is_metrics_only: limit.as_ref().is_some_and(GrantRecord::is_metrics),
             is_auditor: false,
             is_files_only: false,
             groups: Vec::new(),

@@ -194,6 +194,29 @@ impl State {
         self.get(&keys::token_parent(id))
     }
 
+    pub(crate) fn token_creator(&self, id: &str) -> Result<Option<String>, StateError> {
+        self.get(&keys::token_creator(id))
+    }
+
+    /// The logins that have expired or logged out, and whose tokens still exist.
+    pub(crate) fn ended_logins(&self) -> Result<Vec<TokenRecord>, StateError> {
+        let mut logins: Vec<TokenRecord> = self.scan(keys::ENDED_LOGINS)?;
+        // Such a record outlasts its last token until the next tick.
+        let mut creators = Vec::new();
+        for token in self.tokens()? {
+            creators.extend(self.token_creator(&token.id)?);
+        }
+        for token in self.node_tokens()? {
+            creators.extend(self.token_creator(&token.id)?);
+        }
+        logins.retain(|login| creators.contains(&login.id));
+        Ok(logins)
+    }
+
+    pub(crate) fn has_open_metrics(&self) -> Result<bool, StateError> {
+        Ok(self.get::<()>(keys::OPEN_METRICS)?.is_some())
+    }
+
     pub(crate) fn enrolment(&self, node: &NodeName) -> Result<Option<EnrolmentRecord>, StateError> {
         self.get(&keys::enrolment(node))
     }

@@ -23,7 +23,6 @@ async fn started(data: &Path) -> Core {
         subcluster: "default".into(),
         cluster: "test".into(),
         config: None,
-        refuses_private_keys: false,
     };
     init::init(&options).await.unwrap();
     reopened(data).await

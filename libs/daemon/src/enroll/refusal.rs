@@ -4,7 +4,7 @@ use crate::identity::IdentityError;
 
 /// A server of another CA cannot give this hint itself, because the handshake fails.
 pub(super) const OTHER_CA_HINT: &str = "if the CA was replaced without this node, run `eccfg node enroll --replace` \
-     on it with a token of `eccfg node token --client --node NAME`";
+     on it with a token of `eccfg node token --node NAME`";
 
 /// Returns what the operator has to do if the servers refuse the node's certificate. `None` for other failures.
 pub fn refusal_hint(error: &IdentityError) -> Option<&str> {

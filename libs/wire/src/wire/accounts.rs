@@ -72,9 +72,9 @@ pub struct UserRequest {
     /// Needed for a new account.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub password: Option<String>,
-    /// Revokes all tokens of the account.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub end_tokens: bool,
+    /// Whether to revoke all logins and tokens of the account. The default is `true` if the request has a password.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub end_tokens: Option<bool>,
 }
 
 impl fmt::Debug for UserRequest {

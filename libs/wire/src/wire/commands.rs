@@ -30,9 +30,19 @@ pub struct CommandRequest {
     /// The nodes with this label in `cluster.toml`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub label: Option<String>,
+    /// All nodes. Required if nothing else selects nodes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub all: bool,
     /// How long the nodes may take, such as `30s`. Default: 10 seconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub timeout: Option<String>,
+}
+
+impl CommandRequest {
+    /// Whether `nodes`, `subcluster` or `label` is given.
+    pub fn has_selector(&self) -> bool {
+        !self.nodes.is_empty() || self.subcluster.is_some() || self.label.is_some()
+    }
 }
 
 /// How far the nodes got with a command.

@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::TokenInfo;
+
 /// How the name of a provider's account ends. No local account can have an `@` in its name. The replicated state
 /// depends on it.
 pub const PROVIDER_SUFFIX: &str = "@sso";
@@ -90,17 +92,23 @@ pub struct PasswordAccounts {
 pub struct PasswordAccountsRequest {
     /// Local accounts, of which at least one is an administrator.
     pub only: Vec<String>,
+    /// Whether to revoke the tokens of the accounts that lose their password. Required if programs have such tokens.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub end_tokens: Option<bool>,
 }
 
 /// A way into the cluster that an account has made, and that outlasts its logins.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct MadeItem {
-    /// `account`, `password`, `mapping`, `pool` or `pool-token`.
+    /// `account`, `password`, `mapping`, `pool`, `pool-token` or `token`.
     pub kind: String,
     pub name: String,
     /// The account that was asked about, or another one that the list has.
     pub by: String,
+    /// The details of a `token`, which ends if the account is removed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub token: Option<TokenInfo>,
 }
 
 /// Begins a login that a person completes in a browser.

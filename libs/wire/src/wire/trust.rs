@@ -65,6 +65,10 @@ pub struct JoinRequest {
     /// True for a learner, which replicates everything and never votes.
     #[serde(default)]
     pub learner: bool,
+    /// True if the machine is the node of this name already, and its programs go on using that node's certificate.
+    /// Otherwise the certificates of an existing node end.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_enrolled: bool,
 }
 
 impl fmt::Debug for JoinRequest {
@@ -137,9 +141,14 @@ pub struct NodeTokenRequest {
     /// The only node that may use the token; without it any new node may.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,
-    /// The token can only enrol a node without a server.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    /// Whether the token admits only a node without a server, which is the default. With `false`, its holder can join as
+    /// a server, and gets the key of the cluster's CA.
+    #[serde(default = "default_client")]
     pub client: bool,
+}
+
+fn default_client() -> bool {
+    true
 }
 
 fn default_subcluster() -> String {
@@ -148,7 +157,7 @@ fn default_subcluster() -> String {
 
 impl Default for NodeTokenRequest {
     fn default() -> Self {
-        Self { subcluster: default_subcluster(), ttl: None, node: None, client: false }
+        Self { subcluster: default_subcluster(), ttl: None, node: None, client: default_client() }
     }
 }
 
@@ -175,7 +184,8 @@ pub struct TokenRequest {
     /// The validity, such as `30d`; the server has a default and a maximum.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ttl: Option<String>,
-    /// Limits the token to a role; without any limit it may do what its owner may.
+    /// Limits the token to a role. Without any limit, it may do what its owner may. An administrator has to name a limit,
+    /// or `admin` for a token without one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub role: Option<AccountRole>,
     /// Limits the token to files, as `REPO:GLOB`: those that it may write, or with the role `reader` those that it
@@ -189,6 +199,9 @@ pub struct TokenRequest {
     /// Limits the token to setting new values of these secrets, as `REPO:NAME`. With `paths` or `read` it is refused.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub secrets: Vec<String>,
+    /// Limits the token to reading `/metrics`. With any other limit it is refused.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub metrics: bool,
 }
 
 /// How the name of a token of `eccfg login` begins, in all releases. Nothing else distinguishes those that exist, and
@@ -245,12 +258,37 @@ pub struct TokenInfo {
     /// The id of the token that created this one. This one ends with it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parent: Option<String>,
+    /// The id of the login that created this token. This token ends only if that login is revoked.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub creator: Option<String>,
     /// A session of the console or a link to log in, which ends with the password.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub session: bool,
+    /// A login that has expired or logged out. It is listed while tokens that it has created are valid, so that you can
+    /// revoke those with it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub ended: bool,
 }
 
-/// Changes the caller's own password.
+impl TokenInfo {
+    /// Whether this is the token of a program, and no login, session or invitation.
+    pub fn is_of_program(&self) -> bool {
+        // The ids of sessions and invitations begin with other letters.
+        let is_api_token = self.id.bytes().all(|byte| byte.is_ascii_hexdigit());
+        let is_login = self.name.starts_with(LOGIN_TOKEN_PREFIX) && self.parent.is_none() && self.creator.is_none();
+        is_api_token && !is_login
+    }
+
+    /// Returns the name, the id and the last use, for messages.
+    pub fn describe(&self) -> String {
+        match &self.last_used {
+            Some(day) => format!("{} ({}, last used {day})", self.name, self.id),
+            None => format!("{} ({}, not used yet)", self.name, self.id),
+        }
+    }
+}
+
+/// Sets a password.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, derive_more::Debug)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
@@ -258,9 +296,10 @@ pub struct TokenInfo {
 pub struct PasswordRequest {
     /// The new password.
     pub password: String,
-    /// Also revokes all tokens of the account.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub end_tokens: bool,
+    /// Whether to revoke all logins and tokens of the account. The default is `true` for a reset, and `false` for a change
+    /// of your own password.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub end_tokens: Option<bool>,
 }
 
 /// The type of an authenticated caller.

@@ -73,6 +73,14 @@ pub(super) fn source_of(path: &Path) -> Cow<'_, str> {
     }
 }
 
+/// Returns the user at the end of a source from journald. Any user can log an entry that names a container.
+fn sender_of(feed: &Feed, source: &str) -> Option<u32> {
+    if !feed.is_journald {
+        return None;
+    }
+    source.rsplit_once(' ')?.1.parse().ok()
+}
+
 impl Containers {
     /// Continues with the text that the journal has stored.
     pub(super) fn load(feed: &Feed) -> Self {
@@ -104,6 +112,7 @@ impl Containers {
 
     /// Takes a part, and adds what is complete to the batch.
     pub(super) fn add(&mut self, source: &str, origin: &str, part: &Part<'_>, batch: &mut Batch) {
+        batch.set_sender(sender_of(&self.feed, source));
         let streams = self.waiting.entry(source.into()).or_default();
         streams[usize::from(!part.is_stderr)].advance_to(&self.feed, part.time_us, batch);
         streams[usize::from(part.is_stderr)].add(&self.feed, origin, part, batch);
@@ -112,6 +121,7 @@ impl Containers {
     /// Emits what has waited long enough. The input must have read all that there is.
     pub(super) fn finish_quiet(&mut self, is_running: impl Fn(&str) -> bool, batch: &mut Batch) {
         for (source, streams) in &mut self.waiting {
+            batch.set_sender(sender_of(&self.feed, source));
             let mut streams = streams.each_mut();
             streams.sort_by_key(|stream| stream.since_us());
             for stream in streams {
@@ -136,6 +146,7 @@ impl Containers {
     pub(super) fn store(&mut self, batch: &mut Batch) {
         let mut total_bytes: usize = self.waiting.values().flatten().map(Stream::stored_bytes).sum();
         for (source, streams) in &mut self.waiting {
+            batch.set_sender(sender_of(&self.feed, source));
             for (index, stream) in (0_u8..).zip(streams) {
                 total_bytes -= stream.stored_bytes();
                 if let Some(value) = stream.next_value(&self.feed, MAX_WAITING_BYTES.saturating_sub(total_bytes), batch)

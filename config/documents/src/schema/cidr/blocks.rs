@@ -29,6 +29,7 @@ pub struct RawAlarm {
 #[serde(deny_unknown_fields)]
 pub struct RawBlocked {
     pub never: Option<Vec<Element>>,
+    pub block_private: Option<bool>,
     pub max_blocks: Option<u32>,
     pub max_watched: Option<u32>,
     pub nftables: Option<String>,
@@ -67,6 +68,8 @@ pub struct Blocked {
     pub never: Vec<AddressBlock>,
     /// The names of the lists whose addresses are protected in the same way.
     pub never_lists: Vec<String>,
+    /// Alarms may block addresses of private networks.
+    pub block_private: bool,
     pub max_blocks: u32,
     /// The number of addresses and networks whose recent events alarms remember.
     pub max_watched: u32,
@@ -87,6 +90,7 @@ impl Default for Blocked {
         Self {
             never: Vec::new(),
             never_lists: Vec::new(),
+            block_private: false,
             max_blocks: 10_000,
             max_watched: 100_000,
             nftables: None,
@@ -192,6 +196,7 @@ pub(super) fn resolve_blocked(raw: RawBlocked, check: &mut Checker<'_>) -> Block
     Blocked {
         never,
         never_lists,
+        block_private: raw.block_private.unwrap_or_default(),
         max_blocks,
         max_watched,
         nftables: raw.nftables,

@@ -11,6 +11,7 @@ use config_documents::schema::logd::{Input, Logd};
 use config_documents::{Checkout, DocumentKind, Files, MemoryFiles, NodeConf, Overlay};
 use config_plan::daemons::Tasks;
 use config_plan::{CLUSTER_FILE, Change, NodeSpec, Planner, Usage};
+use ec_client::in_place::{self, Evidence};
 use ec_client::node_config::NodeConfig;
 use ec_daemon::control::{self, DEFAULT_RUN_DIR};
 use ec_wire::error::Chain;
@@ -70,26 +71,42 @@ pub(super) async fn find(departure: &Departure, standing: Option<&Standing>) -> 
     dependents
 }
 
-fn of_services(files: &Checkout, departure: &Departure) -> Found {
+/// False only if it is known that no service reads the working copy.
+pub(super) fn may_read_in_place(departure: &Departure) -> bool {
+    !of_working_copy(departure).is_ok_and(|found| found.is_empty())
+}
+
+fn spec_of(departure: &Departure) -> Result<NodeSpec, Box<dyn Error>> {
     let declarations = NodeConfig::load(&departure.config)?.declarations();
-    let spec = NodeSpec::new(&departure.node, &departure.subcluster, declarations);
-    let working_copy = departure.working_copy().display().to_string();
+    Ok(NodeSpec::new(&departure.node, &departure.subcluster, declarations))
+}
+
+fn of_working_copy(departure: &Departure) -> Found {
+    let root = departure.working_copy();
+    let working_copy = root.display();
     let mut found = Vec::new();
-    for plan in Planner::new(files)?.plan(&spec).services {
-        let service = plan.service.name();
-        if !plan.service.declared.paths.is_empty() {
-            let message =
-                format!("{service} reads the working copy {working_copy}, which a purge of the package deletes");
-            found.push(Kind::WorkingCopy.says(message));
-        }
+    for in_place::Reader { service, evidence } in in_place::find(&root, &spec_of(departure)?)? {
+        found.push(Kind::WorkingCopy.says(match evidence {
+            Evidence::Paths => {
+                format!("{service} reads the working copy {working_copy}, which a purge of the package deletes")
+            }
+            Evidence::NamedIn(path) => format!("{service} names the working copy {working_copy} in {path}"),
+        }));
+    }
+    Ok(found)
+}
+
+fn of_services(files: &Checkout, departure: &Departure) -> Found {
+    let mut found = of_working_copy(departure)?;
+    for plan in Planner::new(files)?.plan(&spec_of(departure)?).services {
         for path in plan.with_usage(Usage::Installed).filter_map(|file| file.path()) {
-            found.extend(of_installed_file(service, &path, &working_copy));
+            found.extend(of_installed_file(plan.service.name(), &path));
         }
     }
     Ok(found)
 }
 
-fn of_installed_file(service: &str, path: &str, working_copy: &str) -> Vec<Dependent> {
+fn of_installed_file(service: &str, path: &str) -> Vec<Dependent> {
     let mut found = Vec::new();
     if !Path::new(path).is_file() {
         return found;
@@ -98,9 +115,6 @@ fn of_installed_file(service: &str, path: &str, working_copy: &str) -> Vec<Depen
         found.push(Kind::VolatileFile.says(format!("{service} loses {path} at the next reboot")));
     }
     let content = std::fs::read(path).unwrap_or_default();
-    if memmem::find(&content, working_copy.as_bytes()).is_some() {
-        found.push(Kind::WorkingCopy.says(format!("{service} names the working copy {working_copy} in {path}")));
-    }
     if memmem::find(&content, format!("{DEFAULT_RUN_DIR}/").as_bytes()).is_some() {
         found.push(
             Kind::Socket.says(format!("{service} names {DEFAULT_RUN_DIR} in {path}, where no program will listen")),

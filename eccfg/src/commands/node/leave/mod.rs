@@ -1,13 +1,15 @@
 //! `eccluster leave`.
 //!
-//! Invariants: no service is touched, and no file is deleted. The command acts with the node's certificate alone. All
-//! [`objections`] come before the first change, and each step is idempotent, so a second call completes an interrupted one.
+//! Invariants: no service is touched, and only the [`disposal`] deletes files. The command acts with the node's
+//! certificate alone. All [`objections`] come before the first change, and each step is idempotent, so a second call
+//! completes an interrupted one.
 //!
 //! Non-goal: restoring the machine's original files. That would change its services.
 
 mod addresses;
 mod delivery;
 mod dependents;
+mod disposal;
 mod objections;
 mod programs;
 mod remains;
@@ -24,6 +26,7 @@ use ec_wire::{ClientError, NodeRole, ReportState};
 use serde::Serialize;
 
 use self::dependents::Dependent;
+use self::disposal::Disposal;
 use self::programs::{Program, Programs};
 use self::remains::{Departure, Ending};
 use self::standing::{Standing, is_revoked};
@@ -41,6 +44,9 @@ use crate::{Environment, Ui, local_agent};
 /// The command first lists what still needs eccluster, and asks for confirmation on a terminal. It then hands over the
 /// node's virtual addresses and votes, stops the agent, delivers logs and counts, and removes the node. All services
 /// keep running with their current files. The command needs root, but no login. If it is interrupted, run it again.
+///
+/// If another server has answered, the command deletes this machine's repositories and keys, and a server's
+/// admin-password. It keeps the files of the working copy if a service reads them there, or if they are edited.
 ///
 /// The command refuses if the cluster would lose a majority, the last possible owner of a virtual address, or the last
 /// log manager. The last node of a cluster may leave.
@@ -74,7 +80,9 @@ struct Outcome {
     ending: Option<Ending>,
     dependents: Vec<Dependent>,
     originals: Vec<PathBuf>,
-    /// The node's former keys and data.
+    /// The accounts of the recipe `logins`, which keep their access.
+    people: Vec<String>,
+    /// What stays of the node's files and data.
     kept: Vec<PathBuf>,
 }
 
@@ -112,9 +120,18 @@ async fn run(args: &Args, cx: &mut Context<'_>) -> Result<(), CommandError> {
     if let Some(client) = client {
         let contact = leave.contact(client).await?;
         outcome.dependents = leave.admit(contact.standing()).await?;
+        outcome.people = leave.name_people();
+        let announced = leave.disposal(leave.has_other_server(&contact).await);
+        leave.announce(announced)?;
         if !args.dry_run {
             let contact = leave.confirm(contact).await?;
+            let has_other_server = leave.has_other_server(&contact).await;
             leave.departure.ending = Some(leave.quit_cluster(contact).await?);
+            // The agent may have updated the node since the announcement.
+            leave.departure.disposal = leave.disposal(has_other_server);
+            if leave.departure.disposal != announced {
+                leave.announce(leave.departure.disposal)?;
+            }
             leave.departure.store()?;
         }
     }
@@ -170,6 +187,35 @@ impl Leave<'_> {
         }
         self.hear_objections(standing).await?;
         Ok(dependents)
+    }
+
+    /// After the departure, no commit can lock these people out.
+    fn name_people(&mut self) -> Vec<String> {
+        let people = remains::people(&self.departure.config);
+        if !people.is_empty() {
+            let names = printable(&people.join(", "));
+            self.ui.warning(format!("these people of `logins` keep their SSH keys and sudo rules here: {names}"));
+        }
+        people
+    }
+
+    async fn has_other_server(&self, contact: &Contact) -> bool {
+        match contact {
+            // Unless it is the last node, only another server can remove it.
+            Contact::Registered(standing) => !standing.is_last(),
+            // This machine's own server may have given that answer.
+            Contact::Revoked => !self.programs.is_running(Program::Server).await,
+            Contact::NoAnswer => false,
+        }
+    }
+
+    fn disposal(&self, has_other_server: bool) -> Disposal {
+        let may_be_read = dependents::may_read_in_place(&self.departure);
+        Disposal::decide(&self.departure.working_copy(), has_other_server, may_be_read)
+    }
+
+    fn announce(&mut self, disposal: Disposal) -> Result<(), CommandError> {
+        Ok(self.ui.progress(disposal.describe(&self.departure.working_copy()))?)
     }
 
     async fn hear_objections(&mut self, standing: Option<&Standing>) -> Result<(), CommandError> {
@@ -289,7 +335,7 @@ impl Leave<'_> {
         within(self.timeout(), remove).await.map_err(|setback| self.stopped("it is not removed", &setback, AGAIN))
     }
 
-    /// Stops what still runs, and makes way for a later enrolment. Returns where the node's keys and data are.
+    /// Stops what still runs, and makes way for a later enrolment. Returns the places that stay.
     async fn release_machine(&mut self) -> Result<Vec<PathBuf>, CommandError> {
         for program in Program::ALL {
             self.stop(program).await?;
@@ -383,7 +429,7 @@ fn show(outcome: &Outcome, ui: &mut Ui) -> Result<(), CommandError> {
     }
     for (title, paths) in [
         ("The originals of the files that the agent has replaced are saved in:", &outcome.originals),
-        ("The node's old keys and data are in:", &outcome.kept),
+        ("What stays of the node is in:", &outcome.kept),
     ] {
         if !paths.is_empty() {
             ui.line(title)?;

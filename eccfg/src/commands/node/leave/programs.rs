@@ -64,7 +64,11 @@ impl Programs {
 
     /// Whether it runs, or would at the next boot.
     pub(super) async fn is_in_use(&self, program: Program) -> bool {
-        (self.has_units && self.systemctl(&["is-enabled"], program).is_ok()) || self.process(program).await.is_some()
+        (self.has_units && self.systemctl(&["is-enabled"], program).is_ok()) || self.is_running(program).await
+    }
+
+    pub(super) async fn is_running(&self, program: Program) -> bool {
+        self.process(program).await.is_some()
     }
 
     pub(super) async fn ask<T: DeserializeOwned>(

@@ -5,8 +5,10 @@
 //! CONFIG/left-TIME/                           the identity, boot.toml, and what made conf/ a working copy
 //! /var/lib/eccluster/PROGRAM/NODE.left-TIME   renamed in place, because each may have a file system of its own
 //! ```
-//! So a later enrolment finds a blank machine. `packaging/debian/postrm` knows the places of the [`originals`].
+//! So a later enrolment finds a blank machine. The [`Disposal`] then decides what is deleted in these places.
+//! `packaging/debian/postrm` knows the places of the [`originals`].
 
+use std::collections::BTreeMap;
 use std::fs::{File, TryLockError};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -21,6 +23,7 @@ use jiff::Timestamp;
 use nix::unistd::{AccessFlags, access};
 use serde::{Deserialize, Serialize};
 
+use super::disposal::{self, Disposal, delete};
 use super::programs::Program;
 use crate::Ui;
 use crate::error::CommandError;
@@ -34,7 +37,12 @@ const LOGINS: &str = "logins.json";
 const ORIGINALS: [&str; 2] = ["saved", "former-sources"];
 /// In the directory of node-local files. `agent.toml` and `recipes` are the operator's, and stay.
 const OF_NODE: [&str; 8] =
-    ["conf/global/.git", "conf/.git", ".conf.eccfg", "orders", ECCFG, BOOT, PASSWORD_FILE, IDENTITY];
+    ["conf/global/.git", "conf/.git", COPY_STATE, "orders", ECCFG, BOOT, PASSWORD_FILE, IDENTITY];
+/// The state directory of the working copy.
+const COPY_STATE: &str = ".conf.eccfg";
+/// In `left-TIME`, once [`COPY_STATE`] is deleted: the edits that the working copy had saved.
+const SAVED_EDITS: &str = "saved-edits";
+const DAEMONS: [Program; 3] = [Program::Cidr, Program::Duravip, Program::Logd];
 
 /// How a node has ended for its cluster.
 #[derive(Clone, Copy, Serialize, Deserialize)]
@@ -62,6 +70,16 @@ pub(super) struct Departure {
     pub(super) servers: Vec<String>,
     /// `None` while the cluster is not done with the node.
     pub(super) ending: Option<Ending>,
+    /// Decided together with `ending`.
+    #[serde(default)]
+    pub(super) disposal: Disposal,
+}
+
+/// A part of an account's entry in [`LOGINS`].
+#[derive(Deserialize)]
+struct Login {
+    /// The account is locked.
+    has_left: bool,
 }
 
 /// Excludes a second command for as long as the result lives.
@@ -94,6 +112,12 @@ pub(super) fn originals(config: &Path) -> Vec<PathBuf> {
     found
 }
 
+/// Returns the accounts to which the recipe `logins` gives access at present.
+pub(super) fn people(config: &Path) -> Vec<String> {
+    let Some(data) = data_root(config) else { return Vec::new() };
+    people_in(&std::fs::read(data.join(LOGINS)).unwrap_or_default())
+}
+
 impl Departure {
     /// Returns the interrupted departure, or a new one. `None` if the machine is no node.
     pub(super) fn open(config: &Path) -> Result<Option<Self>, CommandError> {
@@ -121,6 +145,7 @@ impl Departure {
             server_data: linked.filter(|data| data.join("ecconfigd.toml").exists()),
             servers: Vec::new(),
             ending: None,
+            disposal: Disposal::default(),
         }))
     }
 
@@ -138,10 +163,11 @@ impl Departure {
     }
 
     pub(super) fn agent_data(&self) -> Option<PathBuf> {
-        Some(data_root(&self.config)?.join(Program::Agent.name()).join(&self.node))
+        self.data_of(Program::Agent)
     }
 
-    /// Renames all that made the machine a node, and ends the departure. Returns the new places. Idempotent.
+    /// Renames all that made the machine a node, deletes what may go, and ends the departure. Returns the places that
+    /// stay. Idempotent.
     pub(super) fn archive(&self, ui: &mut Ui) -> Result<Vec<PathBuf>, CommandError> {
         let mut kept = vec![self.archive_config().map_err(unfinished)?];
         for path in self.data() {
@@ -154,8 +180,16 @@ impl Departure {
                 kept.push(renamed);
             }
         }
+        if self.disposal != Disposal::KeepAll {
+            self.delete_copies().map_err(unfinished)?;
+        }
+        kept.push(self.working_copy());
+        kept.retain(|path| path.exists());
         if data_root(&self.config).is_none() {
-            ui.note("the data of the agent and the daemons stays where it is; the agent's has the originals in saved/");
+            ui.note(
+                "the data of the agent and the daemons stays where it is; the agent's has copies of installed files, \
+                 and the originals in saved/",
+            );
         }
         files::remove(&self.config.join(RECORD)).map_err(unfinished)?;
         Ok(kept)
@@ -172,13 +206,47 @@ impl Departure {
         Ok(archive)
     }
 
+    /// Deletes the repositories and keys in their new places.
+    fn delete_copies(&self) -> Result<(), FileError> {
+        if let Some(server) = &self.server_data {
+            delete_in(&self.archived(server), |name| {
+                disposal::OF_SERVER.contains(&name) || name.starts_with(disposal::UNFINISHED_PREFIX)
+            })?;
+        }
+        if let Some(agent) = self.agent_data() {
+            delete_in(&self.archived(&agent), |name| !ORIGINALS.contains(&name))?;
+        }
+        for daemon in DAEMONS.iter().filter_map(|daemon| self.data_of(*daemon)) {
+            delete_in(&self.archived(&daemon), |name| disposal::OF_DAEMON.contains(&name))?;
+        }
+
+        let archive = self.config.join(&self.label);
+        let saved = archive.join(COPY_STATE).join("saved");
+        if entries(&saved).next().is_some() {
+            files::rename(&saved, &archive.join(SAVED_EDITS))?;
+        }
+        delete_in(&archive, |name| name != BOOT && name != SAVED_EDITS)?;
+        if self.disposal == Disposal::Delete {
+            delete(&self.working_copy())?;
+        }
+        Ok(())
+    }
+
+    /// Returns where a data directory is now. A mount point has kept its name.
+    fn archived(&self, data: &Path) -> PathBuf {
+        let renamed = data.with_added_extension(&self.label);
+        if renamed.exists() { renamed } else { data.to_owned() }
+    }
+
+    fn data_of(&self, program: Program) -> Option<PathBuf> {
+        Some(data_root(&self.config)?.join(program.name()).join(&self.node))
+    }
+
     fn data(&self) -> Vec<PathBuf> {
         let mut paths = Vec::from_iter(self.server_data.clone());
-        if let Some(data) = data_root(&self.config) {
-            let programs = [Program::Agent, Program::Cidr, Program::Duravip, Program::Logd];
-            paths.extend(programs.map(|program| data.join(program.name()).join(&self.node)));
-            paths.push(data.join(LOGINS));
-        }
+        paths.extend(self.agent_data());
+        paths.extend(DAEMONS.iter().filter_map(|daemon| self.data_of(*daemon)));
+        paths.extend(data_root(&self.config).map(|data| data.join(LOGINS)));
         paths
     }
 
@@ -202,10 +270,38 @@ fn entries(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
     directory.read_dir().into_iter().flatten().flatten().map(|entry| entry.path())
 }
 
+fn people_in(record: &[u8]) -> Vec<String> {
+    let logins: BTreeMap<String, Login> = serde_json::from_slice(record).unwrap_or_default();
+    logins.into_iter().filter(|(_, login)| !login.has_left).map(|(name, _)| name).collect()
+}
+
+/// Deletes the entries of a directory that `is_deleted` chooses by name, and the directory if nothing stays.
+fn delete_in(directory: &Path, is_deleted: impl Fn(&str) -> bool) -> Result<(), FileError> {
+    for path in entries(directory) {
+        if is_deleted(&path.file_name().unwrap_or_default().to_string_lossy()) {
+            delete(&path)?;
+        }
+    }
+    // This fails if something stays.
+    let _ = std::fs::remove_dir(directory);
+    Ok(())
+}
+
 fn rename_if_present(from: &Path, to: &Path) -> Result<(), FileError> {
     if from.symlink_metadata().is_ok() { files::rename(from, to) } else { Ok(()) }
 }
 
 fn unfinished(error: FileError) -> CommandError {
     CommandError::caused_by("this machine has not left yet", error).or_hint(super::AGAIN)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_people_with_access_are_named() {
+        let record = br#"{"alice": {"since": 4, "has_left": false}, "bob": {"since": 4, "has_left": true}}"#;
+        assert_eq!(people_in(record), ["alice"]);
+    }
 }

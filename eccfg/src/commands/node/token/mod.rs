@@ -20,8 +20,8 @@ use crate::error::CommandError;
 /// Otherwise prints a token without those addresses, unless you pass --command.
 ///
 /// The token is valid for one `eccluster join`, `ecconfigd join` or `eccfg node enroll`. It contains the fingerprint of
-/// the cluster's CA, so the new node needs no other secret. Without --client, its holder can join as a voting server,
-/// and gets the key of that CA.
+/// the cluster's CA, so the new node needs no other secret. It admits only a node without a server, unless you pass
+/// --as-server.
 ///
 /// With --pool, prints a token that admits many machines, for `eccluster join --token-file` in an image. The servers
 /// name these machines, and remove them when they are gone. For an existing pool, the options that you leave out keep
@@ -29,8 +29,9 @@ use crate::error::CommandError;
 #[derive(clap::Args, Debug)]
 #[command(args_conflicts_with_subcommands = true)]
 #[command(after_help = "Examples:
-  eccfg node token --client --node web4
-  eccfg node token --client --node web4 --command > join.sh
+  eccfg node token --node web4
+  eccfg node token --node web4 --command > join.sh
+  eccfg node token --as-server --node n2
   eccfg node token --pool web --network 10.0.1.0/24 > token.txt
   eccfg node token list")]
 pub struct Args {
@@ -45,7 +46,10 @@ pub struct Args {
     /// The only node that may use the token; needed to enrol a name again [default: any new node]
     #[arg(long, value_name = "NAME", conflicts_with = "pool")]
     node: Option<String>,
-    /// Only for a node without a server
+    /// Admit a server, which gets the key of the cluster's CA and all secrets
+    #[arg(long, conflicts_with_all = ["client", "pool"])]
+    as_server: bool,
+    /// Admit only a node without a server, which is the default
     #[arg(long)]
     client: bool,
     /// Print the whole `eccluster join` command, also without a terminal
@@ -87,12 +91,12 @@ async fn create(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
     let client = cx.connect_as(Access::User).await?;
     let subcluster = subcluster_of(args, &client).await?;
     let ttl = args.ttl.map(|ttl| ttl.to_string());
-    let request = NodeTokenRequest { subcluster, ttl, node: args.node.clone(), client: args.client };
+    let request = NodeTokenRequest { subcluster, ttl, node: args.node.clone(), client: !args.as_server };
     let answer = client.node_token(&request).await?;
     let token = parse(&answer)?;
     let command = if args.prints_command || cx.ui.out_is_terminal() {
         let invitation = Invitation::new(token.clone(), args.node.clone(), &client.cluster().await?.members).await;
-        Some(join_command(&invitation, !args.client))
+        Some(join_command(&invitation, args.as_server))
     } else {
         None
     };
@@ -100,7 +104,7 @@ async fn create(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
         let ca_fingerprint = token.ca_fingerprint().to_string();
         cx.ui.json_document(&TokenJson { answer, ca_fingerprint, id: token.id(), command })?;
     } else if let Some(command) = command {
-        show_command(if args.client { "add a machine" } else { "add a server" }, &command, cx)?;
+        show_command(if args.as_server { "add a server" } else { "add a machine" }, &command, cx)?;
     } else {
         cx.ui.line(&answer.token)?;
     }

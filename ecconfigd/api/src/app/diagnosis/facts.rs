@@ -61,6 +61,7 @@ pub(super) struct Facts {
     pub secret_notice: std::time::Duration,
     /// The API tokens that programs have used.
     pub used_tokens: Vec<TokenRecord>,
+    pub has_open_metrics: bool,
     pub confirmations: Vec<Confirmation>,
     pub review: std::result::Result<Arc<Review>, String>,
     pub maintenance: MaintenanceLock,
@@ -163,6 +164,7 @@ impl Facts {
             secrets: core.secrets().all().map_err(|error| error.to_string()),
             secret_notice: app.limits.current().secret_notice,
             used_tokens: token_uses::of_programs(core)?,
+            has_open_metrics: core.accounts().has_open_metrics()?,
             confirmations: core.rollouts().confirmations(),
             review: core.review().map_err(|error| error.to_string()),
             maintenance: core.maintenance_lock()?,

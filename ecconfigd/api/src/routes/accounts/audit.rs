@@ -28,9 +28,8 @@ use crate::routes::erased::routes;
 /// Entries of a list unless the request names a limit.
 const LIST_DEFAULT: u64 = 50;
 const LIST_MAX: u64 = 1000;
-/// Entries that are read together for an export, and the most that are searched for a list.
+/// Entries that are read together.
 const PAGE: u64 = 1000;
-const SEARCHED_MAX: u64 = 200_000;
 
 pub(crate) fn routes() -> OpenApiRouter<Arc<App>> {
     OpenApiRouter::new().routes(routes!(list)).routes(routes!(export))
@@ -127,10 +126,9 @@ async fn list(
     let limit = query.limit.unwrap_or(LIST_DEFAULT).clamp(1, LIST_MAX) as usize;
     let newest = app.core.audit().end()?.number;
     let mut last = query.before.map_or(newest, |before| newest.min(before.saturating_sub(1)));
-    let end = last.saturating_sub(SEARCHED_MAX);
     let lost = app.core.audit().lost_entries().await?;
     let mut found = Vec::new();
-    while last > end && found.len() < limit {
+    while last > 0 && found.len() < limit {
         // `eccfg doctor` and `eccfg audit verify` report the gap.
         if let Some(gap) = lost.iter().find(|gap| (gap.first..=gap.last).contains(&last)) {
             last = gap.first - 1;

@@ -100,7 +100,9 @@ fn explain(
         permissions.retain(|permission| permission.group.is_some() || own.role == Role::Admin);
         warnings.clear();
     }
-    if let Some(limit) = token_limit {
+    if token_limit.is_some_and(GrantRecord::is_metrics) {
+        warnings.push("your token has none of these permissions, and may only read the metrics".to_owned());
+    } else if let Some(limit) = token_limit {
         let allowed = permissions_of(limit, &compile(limit)?, None);
         let allowed: Vec<String> =
             allowed.iter().map(|permission| format!("{} {}", permission.permission, permission.scope())).collect();

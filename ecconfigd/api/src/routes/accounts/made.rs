@@ -10,6 +10,7 @@ use ecconfigd_replica::core::Core;
 use ecconfigd_replica::entry::{MakerRecord, MappingRecord};
 use utoipa_axum::router::OpenApiRouter;
 
+use super::own::tokens_of_programs;
 use crate::accounts::{Action, Caller, authorize};
 use crate::app::App;
 use crate::extract::Path;
@@ -20,8 +21,8 @@ pub(super) fn routes() -> OpenApiRouter<Arc<App>> {
     OpenApiRouter::new().routes(routes!(made))
 }
 
-/// Lists the accounts, passwords, mappings and pools that an account has made, also through those accounts. The account
-/// itself may be removed.
+/// Lists the accounts, passwords, mappings and pools that an account has made, also through those accounts. Also
+/// lists its own tokens for programs, which end with it. The account itself may be removed.
 #[utoipa::path(get, path = "/api/v1/users/{name}/made", tag = "accounts", operation_id = "listMade", params(
     ("name" = String, Path, description = "The login name"),
 ), responses(
@@ -49,6 +50,10 @@ fn made_by(core: &Core, name: String) -> Result<Vec<MadeItem>, ApiError> {
     let reached = reached_from(&name, &makers, &mappings);
     let mut items = existing_items(core, &makers, &mappings)?;
     items.retain(|item| reached.contains(item.by.as_str()));
+    for token in tokens_of_programs(core, &name)? {
+        let item = item("token", &token.name, &name);
+        items.push(MadeItem { token: Some(token), ..item });
+    }
     // A misspelt name must not look like a person who has made nothing.
     if items.is_empty() && !has_existed(core, &name, &makers)? {
         return Err(ApiError::not_found(format!("no such user: {name}")));
@@ -101,7 +106,7 @@ fn existing_items(core: &Core, makers: &[MakerRecord], mappings: &[MappingRecord
 }
 
 fn item(kind: &str, name: &str, by: &str) -> MadeItem {
-    MadeItem { kind: kind.to_owned(), name: name.to_owned(), by: by.to_owned() }
+    MadeItem { kind: kind.to_owned(), name: name.to_owned(), by: by.to_owned(), token: None }
 }
 
 fn has_existed(core: &Core, name: &str, makers: &[MakerRecord]) -> Result<bool, ApiError> {

@@ -104,7 +104,7 @@ async fn create_user(
     Ok((StatusCode::CREATED, JsonBody(info(&app, user, account)?)))
 }
 
-/// Changes an account, with immediate effect.
+/// Changes an account, with immediate effect. A new password ends its logins and tokens, unless `end_tokens` is `false`.
 #[utoipa::path(patch, path = "/api/v1/users/{name}", tag = "accounts", operation_id = "changeUser", params(
     ("name" = String, Path, description = "The login name"),
 ), request_body = UserRequest, responses(
@@ -119,9 +119,9 @@ async fn change_user(
     authorize(&caller, Action::AllAccounts)?;
     let user = find_user(&app, &name)?;
     let password = request.password.clone();
-    let ends_tokens = request.end_tokens;
+    let ends_tokens = request.end_tokens.unwrap_or(password.is_some());
     let is_only_password =
-        UserRequest { password: None, end_tokens: false, ..request.clone() } == UserRequest::default();
+        UserRequest { password: None, end_tokens: None, ..request.clone() } == UserRequest::default();
     let (user, account) = changed(&app, user, app.core.accounts().account(&name)?, request)?;
     // Before anything is changed: it may be too short.
     let hash = match password {
@@ -141,7 +141,7 @@ async fn change_user(
     Ok(JsonBody(info(&app, user, account)?))
 }
 
-/// Removes an account with its tokens, with immediate effect.
+/// Removes an account with its tokens, with immediate effect. `/api/v1/users/{name}/made` lists those of programs.
 #[utoipa::path(delete, path = "/api/v1/users/{name}", tag = "accounts", operation_id = "removeUser", params(
     ("name" = String, Path, description = "The login name"),
 ), responses(
@@ -177,7 +177,7 @@ async fn reset_password(
         let hint = format!("reset the password of an account that may: {}", only.join(", "));
         return Err(invalid(format!("{name} may not log in with a password")).hint(hint));
     }
-    set_password(&app, &caller, &name, request).await?;
+    set_password(&app, &caller, &name, request.password, request.end_tokens.unwrap_or(true)).await?;
     tracing::info!(by = caller.name(), user = name, "a password was reset");
     Ok(StatusCode::NO_CONTENT)
 }
@@ -243,11 +243,17 @@ async fn remove_group(
     Ok(StatusCode::NO_CONTENT)
 }
 
-async fn set_password(app: &App, caller: &Caller, user: &str, request: PasswordRequest) -> Result<(), ApiError> {
-    let hash = app.accounts.hash_password(Secret::new(request.password)).await?;
+async fn set_password(
+    app: &App,
+    caller: &Caller,
+    user: &str,
+    password: String,
+    ends_tokens: bool,
+) -> Result<(), ApiError> {
+    let hash = app.accounts.hash_password(Secret::new(password)).await?;
     app.core.accounts().set_password(&caller.actor(), user, hash).await?;
     // Afterwards, so that the old password cannot create another token in between.
-    if request.end_tokens {
+    if ends_tokens {
         end_tokens(app, caller, user).await?;
     }
     Ok(())

@@ -6,8 +6,9 @@ use std::time::Duration;
 use axum::Json as JsonBody;
 use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
-use ec_wire::{PasswordRequest, TokenCreated, TokenInfo, TokenRequest, Whoami};
+use ec_wire::{LOGIN_TOKEN_PREFIX, PasswordRequest, TokenCreated, TokenInfo, TokenRequest, Whoami};
 use ecconfigd_replica::actor::Actor;
+use ecconfigd_replica::core::Core;
 use ecconfigd_replica::entry::{GrantRecord, Limits, Role, TokenRecord, rfc3339};
 use ecconfigd_replica::environment::now_ms;
 use ecconfigd_replica::state::Permissions;
@@ -16,7 +17,7 @@ use serde::Deserialize;
 use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
 
-use super::{check_grant, grant, set_password, stored_role};
+use super::{check_grant, grant, invalid, set_password, stored_role};
 use crate::accounts::{Action, Authentication, Caller, Principal, authorize, token};
 use crate::app::App;
 use crate::extract::{Json, Path, Payload, Query};
@@ -49,14 +50,24 @@ async fn whoami(caller: Caller) -> JsonBody<Whoami> {
 }
 
 /// Lists the caller's API tokens, without their secrets; administrators and auditors get the tokens of all users.
+///
+/// A login that has ended is listed while tokens that it has created are valid.
 #[utoipa::path(get, path = "/api/v1/tokens", tag = "account", operation_id = "listTokens", responses(
     (status = 200, description = "The tokens", body = Vec<TokenInfo>),
 ))]
 async fn list(State(app): State<Arc<App>>, caller: Caller) -> Result<JsonBody<Vec<TokenInfo>>, ApiError> {
     let user = account_name(&caller)?;
     let all = authorize(&caller, Action::ListAccounts).is_ok();
-    let tokens = app.core.accounts().tokens(if all { None } else { Some(user) })?;
-    tokens.into_iter().map(|token| token_info(&app, token)).collect::<Result<_, _>>().map(JsonBody)
+    let mut listed = Vec::new();
+    for token in app.core.accounts().tokens(if all { None } else { Some(user) })? {
+        listed.push(token_info(&app.core, token)?);
+    }
+    for login in app.core.accounts().ended_logins()? {
+        if all || login.user == user {
+            listed.push(TokenInfo { ended: true, ..token_info(&app.core, login)? });
+        }
+    }
+    Ok(JsonBody(listed))
 }
 
 /// Creates an API token for the caller. If the caller is a token other than that of `eccfg login`, the new one ends
@@ -71,22 +82,14 @@ async fn create(
     Json(request): Json<TokenRequest>,
 ) -> Result<Response, ApiError> {
     let user = account_name(&caller)?;
-    let invalid = |message: &str| ApiError::new(Code::Invalid, message);
     let name = request.name.trim();
     if name.is_empty() || name.len() > 200 || name.chars().any(char::is_control) {
         return Err(invalid("a token's name must have 1 to 200 printable characters"));
     }
     // Not atomic with the creation below, so concurrent requests may exceed the limit by a few.
     app.accounts.check_token_count(user)?;
-    let limit = match (limit(&request)?, &caller.principal) {
-        (Some(_), _) if !request.secrets.is_empty() => return Err(invalid("a token for secrets has no other limits")),
-        (None, _) if !request.secrets.is_empty() => {
-            Some(crate::routes::secrets::token_limit(&caller, &request.secrets)?)
-        }
-        (Some(limit), Principal::User { permissions, .. }) => Some(within(limit, permissions)),
-        (limit, _) => limit,
-    };
     let ttl = ttl(request.ttl.as_deref(), TOKEN_TTL, TOKEN_TTL_MAX)?;
+    let limit = limit_for(&caller, &request)?;
     let fresh = token::new().map_err(|error| ApiError::internal_text(&error.to_string()))?;
     let ttl_ms = ttl.as_millis() as u64;
     let record = TokenRecord {
@@ -121,7 +124,8 @@ struct RevokeQuery {
     with_created: bool,
 }
 
-/// Revokes an API token and all tokens that it has created, with immediate effect.
+/// Revokes an API token and all tokens that it has created, with immediate effect. A login can be revoked after it has
+/// ended.
 #[utoipa::path(delete, path = "/api/v1/tokens/{id}", tag = "account", operation_id = "revokeToken", params(
     ("id" = String, Path, description = "The token's id"), RevokeQuery,
 ), responses(
@@ -135,7 +139,10 @@ async fn revoke(
 ) -> Result<StatusCode, ApiError> {
     let user = account_name(&caller)?;
     let unknown = || ApiError::not_found(format!("no such token: {id}"));
-    let record = app.core.accounts().stored_token(&id)?.ok_or_else(unknown)?;
+    let record = match app.core.accounts().stored_token(&id)? {
+        Some(record) => record,
+        None => app.core.accounts().ended_logins()?.into_iter().find(|login| login.id == id).ok_or_else(unknown)?,
+    };
     if record.user != user && authorize(&caller, Action::AllAccounts).is_err() {
         return Err(unknown());
     }
@@ -165,7 +172,7 @@ async fn password(
             "changing the password needs a login with the old password, not a token",
         ));
     }
-    set_password(&app, &caller, user, request).await?;
+    set_password(&app, &caller, user, request.password, request.end_tokens.unwrap_or(false)).await?;
     tracing::info!(user, "a password was changed");
     Ok(StatusCode::NO_CONTENT)
 }
@@ -178,8 +185,43 @@ fn account_name(caller: &Caller) -> Result<&str, ApiError> {
     }
 }
 
-/// What a new token is limited to. Paths alone limit what it may write, and `read` alone makes it a reader.
-fn limit(request: &TokenRequest) -> Result<Option<GrantRecord>, ApiError> {
+/// What a new token is limited to. `None`: it may do all that its account may.
+fn limit_for(caller: &Caller, request: &TokenRequest) -> Result<Option<GrantRecord>, ApiError> {
+    let role_limit = role_limit(request)?;
+    let has_secrets = !request.secrets.is_empty();
+    if request.metrics {
+        if role_limit.is_some() || has_secrets {
+            return Err(invalid("a token for metrics has no other limits"));
+        }
+        return Ok(Some(GrantRecord::metrics()));
+    }
+    if has_secrets {
+        if role_limit.is_some() {
+            return Err(invalid("a token for secrets has no other limits"));
+        }
+        return crate::routes::secrets::token_limit(caller, &request.secrets).map(Some);
+    }
+    let Principal::User { permissions, .. } = &caller.principal else { return Ok(role_limit) };
+    match role_limit {
+        Some(limit) if limit.role == Role::Admin && permissions.is_admin() => Ok(None),
+        Some(limit) => Ok(Some(within(limit, permissions))),
+        None if permissions.is_admin() && !is_login(caller, request) => {
+            Err(invalid("an administrator's token needs a role or another limit").hint(
+                "pass --role reader, --role committer, --path, --read, --secret or --metrics. With --role admin, the \
+                 token can do everything, also become root on all nodes",
+            ))
+        }
+        None => Ok(None),
+    }
+}
+
+/// Whether the request is that of `eccfg login`, whose token stands for the person.
+fn is_login(caller: &Caller, request: &TokenRequest) -> bool {
+    request.name.starts_with(LOGIN_TOKEN_PREFIX) && matches!(caller.authentication, Authentication::Password { .. })
+}
+
+/// The role and the files that a request names. Paths alone make the token a committer, and `read` alone a reader.
+fn role_limit(request: &TokenRequest) -> Result<Option<GrantRecord>, ApiError> {
     let role = match request.role {
         Some(role) => stored_role(role),
         None if !request.paths.is_empty() => Role::Committer,
@@ -212,12 +254,24 @@ fn within(limit: GrantRecord, account: &Permissions) -> GrantRecord {
     GrantRecord { role: Role::Reader, limits }
 }
 
-fn token_info(app: &App, record: TokenRecord) -> Result<TokenInfo, ApiError> {
+/// The valid tokens that an account has created for programs.
+pub(super) fn tokens_of_programs(core: &Core, user: &str) -> Result<Vec<TokenInfo>, ApiError> {
+    let mut tokens = Vec::new();
+    for token in core.accounts().tokens(Some(user))? {
+        tokens.push(token_info(core, token)?);
+    }
+    tokens.retain(TokenInfo::is_of_program);
+    Ok(tokens)
+}
+
+fn token_info(core: &Core, record: TokenRecord) -> Result<TokenInfo, ApiError> {
     Ok(TokenInfo {
-        last_used: crate::accounts::token_uses::last_day(&app.core, &record.id)?,
-        limit: app.core.accounts().token_limit(&record.id)?.map(grant),
-        parent: app.core.accounts().token_parent(&record.id)?,
+        last_used: crate::accounts::token_uses::last_day(core, &record.id)?,
+        limit: core.accounts().token_limit(&record.id)?.map(grant),
+        parent: core.accounts().token_parent(&record.id)?,
+        creator: core.accounts().token_creator(&record.id)?,
         session: record.is_session(),
+        ended: false,
         id: record.id,
         name: record.name,
         user: record.user,

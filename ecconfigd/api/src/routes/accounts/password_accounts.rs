@@ -4,11 +4,12 @@ use std::sync::Arc;
 
 use axum::Json as JsonBody;
 use axum::extract::State;
-use ec_wire::logins::{PasswordAccounts, PasswordAccountsRequest};
+use ec_wire::logins::{PasswordAccounts, PasswordAccountsRequest, is_provider_account};
 use http::StatusCode;
 use utoipa_axum::router::OpenApiRouter;
 
-use super::check_name;
+use super::own::tokens_of_programs;
+use super::{check_name, end_tokens, invalid};
 use crate::accounts::{Action, Caller, authorize};
 use crate::app::App;
 use crate::extract::{Json, Payload};
@@ -31,7 +32,7 @@ async fn list(State(app): State<Arc<App>>, caller: Caller) -> Result<JsonBody<Pa
 }
 
 /// Names the only accounts that may log in with a password. The sessions of the other local accounts end, and so do
-/// their tokens of `eccfg login`.
+/// their tokens of `eccfg login`. If they have tokens for programs, `end_tokens` has to say whether those end too.
 #[utoipa::path(put, path = "/api/v1/password-accounts", tag = "accounts", operation_id = "limitPasswords",
     request_body = PasswordAccountsRequest, responses(
     (status = 204, description = "Stored"),
@@ -46,7 +47,18 @@ async fn limit(
     only.iter().try_for_each(|name| check_name(name))?;
     only.sort();
     only.dedup();
+    // Another server may have created a token a moment ago.
+    app.core.linearize().await?;
+    let losers = losing_passwords(&app, &only)?;
+    if request.end_tokens.is_none() {
+        refuse_tokens_of(&app, &losers)?;
+    }
     app.core.people().limit_passwords(&caller.actor(), Some(only)).await?;
+    if request.end_tokens == Some(true) {
+        for user in &losers {
+            end_tokens(&app, &caller, user).await?;
+        }
+    }
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -58,4 +70,29 @@ async fn allow_all(State(app): State<Arc<App>>, caller: Caller) -> Result<Status
     authorize(&caller, Action::AllAccounts)?;
     app.core.people().limit_passwords(&caller.actor(), None).await?;
     Ok(StatusCode::NO_CONTENT)
+}
+
+/// The local accounts that may log in with a password now, and that the new list lacks.
+fn losing_passwords(app: &App, only: &[String]) -> Result<Vec<String>, ApiError> {
+    let mut names = match app.core.people().password_accounts()? {
+        Some(listed) => listed,
+        None => app.core.accounts().users()?.into_iter().map(|user| user.name).collect(),
+    };
+    names.retain(|name| !is_provider_account(name) && !only.contains(name));
+    Ok(names)
+}
+
+/// A token may be a person's way around the provider, or the login of a job. Only the administrator knows which.
+fn refuse_tokens_of(app: &App, users: &[String]) -> Result<(), ApiError> {
+    let mut tokens = Vec::new();
+    for user in users {
+        for token in tokens_of_programs(&app.core, user)? {
+            tokens.push(format!("{} of {user}", token.describe()));
+        }
+    }
+    if tokens.is_empty() {
+        return Ok(());
+    }
+    Err(invalid(format!("accounts that would lose their password have tokens: {}", tokens.join(", ")))
+        .hint("--end-tokens revokes all of them. Or revoke those of people first, and pass --keep-tokens"))
 }

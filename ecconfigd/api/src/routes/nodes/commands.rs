@@ -308,6 +308,10 @@ impl App {
         if timeout.is_zero() || timeout > TIMEOUT_MAX {
             return Err(ApiError::new(Code::Invalid, "timeout must be more than 0s and at most 1d"));
         }
+        // A forgotten selector must not mean all nodes.
+        if !request.has_selector() && !request.all {
+            return Err(ApiError::new(Code::Invalid, "no node is selected").hint("set nodes, subcluster, label or all"));
+        }
         let nodes = self.select_nodes(caller, &request).await?;
         if std::ptr::eq(command.declaration, &programs::agent::DISCARD) {
             self.may_discard(caller, &nodes)?;

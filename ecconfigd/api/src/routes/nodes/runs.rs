@@ -80,8 +80,8 @@ async fn list(
 
 /// Runs a command of a service on nodes.
 ///
-/// The caller needs `control` over the command's declaration, or a group that its `allow` names. Nodes without the
-/// service are left out. `restart` goes to one node per request.
+/// The caller needs `control` over the command's declaration, or a group that its `allow` names. `force` always needs
+/// `control`. Nodes without the service are left out. `restart` goes to one node per request.
 #[utoipa::path(post, path = "/api/v1/runs", tag = "commands", operation_id = "startRun", request_body = RunRequest, responses(
     (status = 201, description = "Sent", body = RunStarted),
     (status = 200, description = "A dry run: it would be sent", body = RunStarted),
@@ -217,6 +217,11 @@ fn check(caller: &Caller, runner: &RunCaller, request: &RunRequest, offers: &[Of
                 allowed => format!("one of the groups in its `allow`: {}", allowed.join(", ")),
             };
             let hint = format!("that needs `control` over the command's declaration, or {groups}");
+            return Err(ApiError::new(Code::Forbidden, message).hint(hint));
+        }
+        if request.force && !runner.may_force(offer.subcluster.as_str(), &declared.sources) {
+            let message = format!("{} may not force the restart of {service} on {}", runner.name, nodes_of(offer));
+            let hint = "that needs `control` over the command's declaration; `allow` permits only an ordinary restart";
             return Err(ApiError::new(Code::Forbidden, message).hint(hint));
         }
         if let Err(bad) = declared.command.check(&request.values) {

@@ -23,12 +23,10 @@ use std::sync::Arc;
 use axum::Json as JsonBody;
 use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
-use config_plan::gate::KeyRules;
 use ec_wire::{CreateRepo, Head, Problem, RefInfo, RepoInfo};
 use ecconfigd_replica::entry::RepoName;
 use ecconfigd_replica::first_files;
 use ecconfigd_replica::repositories::RequestKey;
-use ecconfigd_replica::tree_files::LazyFiles;
 use http::{HeaderMap, StatusCode, header};
 use serde::Deserialize;
 use utoipa::IntoParams;
@@ -96,10 +94,7 @@ async fn create(
     let head = if request.empty {
         app.core.subclusters().create_empty(&caller.actor(), &name).await?
     } else {
-        let mut files = first_files::subcluster_with_rules();
-        if global_refuses_keys(&app).await? {
-            files.push(first_files::refusing_private_keys());
-        }
+        let files = first_files::subcluster_with_rules();
         app.core.subclusters().create(&caller.actor(), &name, &author, files, key).await?
     };
     let info =
@@ -107,14 +102,6 @@ async fn create(
     let location = format!("/api/v1/repos/{name}/head");
     let body = (StatusCode::CREATED, [(header::LOCATION, location)], JsonBody(info)).into_response();
     Ok(with_revision(head, body))
-}
-
-async fn global_refuses_keys(app: &App) -> Result<bool, ApiError> {
-    let global = RepoName::global();
-    let store = app.core.repos().store(&global)?;
-    let commit = app.core.repos().head(&global)?.commit;
-    let read = move || KeyRules::read(&LazyFiles::new(store, commit)).map_err(|error| ApiError::internal(&error));
-    Ok(app.blocking(read).await?.refuses())
 }
 
 /// Returns the revision and commit of `main`. With `Cache-Control: no-cache`, the server first tries to catch up with

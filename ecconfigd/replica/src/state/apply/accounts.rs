@@ -6,7 +6,7 @@
 use ec_wire::logins::is_provider_account;
 
 use super::Applying;
-use crate::entry::{AccountRecord, GrantRecord, Outcome, RepoName, Role, TokenRecord, UserRecord, versions};
+use crate::entry::{AccountRecord, GrantRecord, Op, Outcome, RepoName, Role, TokenRecord, UserRecord, versions};
 use crate::state::db::StateError;
 use crate::state::keys;
 
@@ -223,17 +223,31 @@ impl Applying<'_, '_> {
         limit: &GrantRecord,
     ) -> Result<Outcome, StateError> {
         let outcome = self.put_token(token)?;
-        if outcome == Outcome::Done {
-            self.table.put_record(&keys::token_limit(&token.id), limit)?;
+        if outcome != Outcome::Done {
+            return Ok(outcome);
         }
-        Ok(outcome)
+        self.table.put_record(&keys::token_limit(&token.id), limit)?;
+        if limit.is_metrics() && self.table.contains(keys::OPEN_METRICS)? {
+            self.table.remove(keys::OPEN_METRICS)?;
+        }
+        Ok(Outcome::Done)
+    }
+
+    /// An upgrade must not end the monitoring of a cluster. A new cluster rises to its version in its first entry.
+    pub(super) fn keep_metrics_open(&mut self) -> Result<(), StateError> {
+        if self.proposal.ops.iter().any(|op| matches!(op, Op::InitCluster { .. })) {
+            return Ok(());
+        }
+        self.table.put_record(keys::OPEN_METRICS, &())
     }
 
     pub(super) fn delete_token(&mut self, id: &str) -> Result<Outcome, StateError> {
-        if !self.table.remove(&keys::token(id))? {
-            return Ok(Outcome::NotFound);
-        }
+        let token = self.table.get::<TokenRecord>(&keys::token(id))?;
+        // The hash covers the attempt, also for a token that does not exist.
+        self.table.remove(&keys::token(id))?;
+        let Some(token) = token else { return Ok(Outcome::NotFound) };
         self.remove_token_limit(id)?;
+        self.record_ended_login(&token)?;
         self.end_orphans()?;
         self.accounts_changed()?;
         Ok(Outcome::Done)

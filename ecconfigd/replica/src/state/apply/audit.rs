@@ -47,7 +47,8 @@ impl Applying<'_, '_> {
         let Some(mut description) = describe(op) else { return Ok(None) };
         if let Op::DeleteToken { id } = op
             && self.view.version >= versions::PROVIDER_LOGINS
-            && let Some(token) = self.table.get::<TokenRecord>(&keys::token(id))?
+            && let Some(token) =
+                self.table.get::<TokenRecord>(&keys::token(id))?.or(self.table.get(&keys::ended_login(id))?)
         {
             description.detail = format!("of {}", token.user);
         }

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use super::{Applying, check_invariant};
 use crate::entry::{
-    CertificateRecord, MAX_CERTIFICATES, MemberRecord, NodeName, NodeRecord, NodeTokenRecord, Outcome, RepoName,
-    ReportRecord, versions,
+    CertificateRecord, MAX_CERTIFICATES, MemberRecord, NodeKind, NodeName, NodeRecord, NodeTokenRecord, Outcome,
+    RepoName, ReportRecord, versions,
 };
 use crate::state::db::StateError;
 use crate::state::keys;
@@ -200,6 +200,12 @@ impl Applying<'_, '_> {
         let mut record = NodeRecord { raft_id: Some(member.raft_id), ..record.clone() };
         match before {
             Some(before) if replaces => self.refuse_machine(&before)?,
+            // The record has the certificates of an ordinary node only if that same machine becomes the server.
+            Some(before) if before.kind == NodeKind::Client && self.view.version >= versions::NARROW_CREDENTIALS => {
+                if !before.certificates.iter().any(|earlier| record.certificates.contains(earlier)) {
+                    self.refuse_machine(&before)?;
+                }
+            }
             Some(before) => {
                 record.certificates = before.certificates.iter().cloned().chain(record.certificates).collect();
             }

@@ -2,6 +2,9 @@
 //!
 //! Invariant: a person's account has exactly the permissions of the mappings that admit the claims of the latest login.
 //! Without such a mapping it has no token or session, and is no auditor.
+//!
+//! The first login after a mapping was set binds the mapping to its provider, because another provider may give the same
+//! group names to other people.
 
 use std::collections::BTreeSet;
 
@@ -38,6 +41,20 @@ impl Applying<'_, '_> {
             }
         }
         Ok(())
+    }
+
+    /// Binds the mappings of earlier releases to the provider of the newest account that a mapping admits.
+    pub(super) fn bind_earlier_mappings(&mut self) -> Result<(), StateError> {
+        let mut issuers = Vec::new();
+        for (_, person) in self.table.scan::<PersonRecord>(keys::PEOPLE)? {
+            if let Some(user) = self.table.get::<UserRecord>(&keys::user(&person.account))?
+                && !person.claims.is_empty()
+            {
+                issuers.push((user.created_time_ms, person.issuer));
+            }
+        }
+        let Some((_, issuer)) = issuers.into_iter().max() else { return Ok(()) };
+        self.bind_mappings(&issuer)
     }
 
     pub(super) fn record_creator(&mut self, account: &str) -> Result<(), StateError> {
@@ -100,6 +117,7 @@ impl Applying<'_, '_> {
             set_by: self.maker().unwrap_or_default(),
         };
         self.table.put_record(&keys::mapping(claim), &mapping)?;
+        self.unbind_mapping(claim)?;
         self.update_people_with(claim)?;
         Ok(Outcome::Done)
     }
@@ -108,8 +126,32 @@ impl Applying<'_, '_> {
         if !self.table.remove(&keys::mapping(claim))? {
             return Ok(Outcome::NotFound);
         }
+        self.unbind_mapping(claim)?;
         self.update_people_with(claim)?;
         Ok(Outcome::Done)
+    }
+
+    /// Binds all mappings that have no provider yet.
+    fn bind_mappings(&mut self, issuer: &str) -> Result<(), StateError> {
+        if self.view.version < versions::NARROW_CREDENTIALS {
+            return Ok(());
+        }
+        for mapping in self.mappings()? {
+            let key = keys::mapping_issuer(&mapping.claim);
+            if !self.table.contains(&key)? {
+                self.table.put_record(&key, &issuer)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes nothing for an unbound mapping, so entries of released servers keep their hashes.
+    fn unbind_mapping(&mut self, claim: &Claim) -> Result<(), StateError> {
+        let key = keys::mapping_issuer(claim);
+        if self.table.contains(&key)? {
+            self.table.remove(&key)?;
+        }
+        Ok(())
     }
 
     fn log_in(&mut self, login: &ProviderLogin) -> Result<Outcome, StateError> {
@@ -129,6 +171,7 @@ impl Applying<'_, '_> {
             let bound = MappingRecord { bound_to: Some(person.account.clone()), ..mapping };
             self.table.put_record(&keys::mapping(&bound.claim), &bound)?;
         }
+        self.bind_mappings(&person.issuer)?;
         let before: Option<UserRecord> = self.table.get(&keys::user(&person.account))?;
         let user = UserRecord {
             name: person.account.clone(),

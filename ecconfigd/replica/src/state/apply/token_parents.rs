@@ -7,6 +7,7 @@
 //!
 //! Only its name marks a token of `eccfg login`, and any client can choose that name. So such a token is recorded as the
 //! *creator* of its tokens. They outlast its expiry and its logout, in which it revokes itself, but no other revocation.
+//! It can still be revoked after it has ended (`ended_logins.rs`).
 
 use std::collections::BTreeMap;
 
@@ -38,11 +39,22 @@ impl Applying<'_, '_> {
 
     /// Ends a token. Unless that is a logout, all tokens that it has created end too.
     pub(super) fn revoke_token(&mut self, id: &str) -> Result<Outcome, StateError> {
+        if self.table.contains(&keys::ended_login(id))? {
+            return self.revoke_ended_login(id);
+        }
         let is_logout = self.origin.and_then(|origin| origin.token.as_deref()) == Some(id);
         if !is_logout && self.has_token(id)? {
             self.make_parent_of_created(id)?;
         }
         self.delete_token(id)
+    }
+
+    fn revoke_ended_login(&mut self, id: &str) -> Result<Outcome, StateError> {
+        self.table.remove(&keys::ended_login(id))?;
+        self.make_parent_of_created(id)?;
+        self.end_orphans()?;
+        self.accounts_changed()?;
+        Ok(Outcome::Done)
     }
 
     /// Records the creators of the API tokens that exist, as far as the recent audit log names them.

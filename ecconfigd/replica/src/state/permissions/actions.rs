@@ -90,6 +90,9 @@ pub fn refusal(caller: &str, action: Action<'_>) -> String {
 impl Permissions {
     /// Whether an account may do something. [`authorize`] asks this for requests, and the Committer for changes.
     pub fn allow(&self, action: Action<'_>) -> bool {
+        if self.is_metrics_only {
+            return false;
+        }
         if self.is_files_only && reaches_nodes(action) {
             return false;
         }

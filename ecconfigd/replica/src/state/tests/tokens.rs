@@ -1,7 +1,7 @@
-//! Tokens that were created before the cluster recorded their creators.
+//! Tokens that were created before an upgrade.
 
 use super::*;
-use crate::entry::{ActorRecord, TokenRecord};
+use crate::entry::{ActorRecord, GrantRecord, TokenRecord};
 
 fn token(id: &str, name: &str) -> Op {
     Op::PutToken(TokenRecord {
@@ -59,4 +59,22 @@ fn stored_tokens_end_with_their_revoked_creator() {
     assert_eq!(left(), ["a1", "b", "b1", "b2", "b3"]);
     next(None, Op::DeleteToken { id: "b".into() });
     assert_eq!(left(), ["a1"]);
+
+    // A logout before the upgrade leaves a login that can be revoked after it.
+    next(None, token("c", "eccfg on laptop"));
+    next(Some("c"), token("c1", "loot"));
+    next(Some("c"), Op::DeleteToken { id: "c".into() });
+    next(None, raise(crate::entry::versions::NARROW_CREDENTIALS));
+    next(None, Op::Tick);
+    let ended: Vec<String> = state.ended_logins().unwrap().into_iter().map(|login| login.id).collect();
+    assert_eq!(ended, ["a", "c"]);
+    next(None, Op::DeleteToken { id: "c".into() });
+    assert_eq!(left(), ["a1"]);
+
+    // The metrics stay open until their first token, and do not open again.
+    assert!(state.has_open_metrics().unwrap());
+    let Op::PutToken(token) = token("d", "prometheus") else { panic!("it is a token") };
+    next(None, Op::PutLimitedToken { token, limit: GrantRecord::metrics() });
+    next(None, Op::DeleteToken { id: "d".into() });
+    assert!(!state.has_open_metrics().unwrap());
 }

@@ -1,4 +1,5 @@
-//! Files that a service uses although no account with `control` has seen them, and files that it leaves out.
+//! Files that a service uses although no account with `control` has seen them, files that it leaves out, and files that
+//! expose a credential.
 
 use ecconfigd_replica::access::Remark;
 
@@ -23,6 +24,15 @@ pub(super) fn judge(facts: &Facts, verdicts: &mut Verdicts) {
         for ((subcluster, service), Remark { nodes, files }) in remarks {
             let message = format!("{service} on {} {verb}: {}", some(nodes.iter()), some(files.iter()));
             verdicts.add(Found::new(kind, message).about(format!("{subcluster}:{service}")));
+        }
+    }
+    for (kind, places, what) in [
+        (&codes::CREDENTIAL_COMMITTED, &review.credentials, "a password or a private key"),
+        (&codes::SECRET_IN_UNIT, &review.units_with_secrets, "a unit with a secret"),
+    ] {
+        for (repo, files) in places {
+            let message = format!("{repo} has {what} in {}", some(files.iter()));
+            verdicts.add(Found::new(kind, message).about(repo.as_str()));
         }
     }
 }

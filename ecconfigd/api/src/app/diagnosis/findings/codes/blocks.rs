@@ -9,7 +9,7 @@ kinds! {
         .reported();
     PRIVATE_BLOCKED = warn("private-blocked", topic::BLOCKS,
         "An alarm has blocked a private address, which may be a proxy",
-        "Add `\"private\"` or the proxy's address to `blocked.never` in `cidr.toml`. That lifts the block.")
+        "In `cidr.toml`, add the proxy's address to `blocked.never`, or remove `block_private`. That lifts the block.")
         .reported();
     NEVER_LIST_MISSING = bad("never-list-missing", topic::BLOCKS,
         "A list of protected addresses is missing, so alarms only report",

@@ -11,6 +11,14 @@ kinds! {
         "Files in the directory of a service are not installed",
         "Remove them from the repository, or add them to `files` in the service's `install`. Copies \
          that were installed earlier stay on the machines until you remove them.");
+    CREDENTIAL_COMMITTED = warn("credential-committed", topic::SERVICES,
+        "A committed file has a password, a token or a private key",
+        "Replace the credential, and store the new one with `eccfg secret set`. If it is meant to be public, list its \
+         file under `allow_passwords` or `allow_private_keys` in `.gate.toml`.");
+    SECRET_IN_UNIT = warn("secret-in-unit", topic::SERVICES,
+        "A unit or a quadlet has a secret, which every user of its nodes can read",
+        "Put the secret into a file of its own, and name that file in `EnvironmentFile=` or `LoadCredential=`. Then \
+         give the secret a new value.");
     SECRET_EXPIRING = warn("secret-expiring", topic::SERVICES,
         "A certificate stored as a secret expires within `secret_notice`",
         "Renew the certificate, and store it together with its key using `eccfg secret set`.");

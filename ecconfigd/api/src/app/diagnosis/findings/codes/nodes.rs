@@ -8,7 +8,7 @@ kinds! {
         "Check that {NODE} is switched on and reachable. Run `systemctl restart eccfg-agent` there, and read its log. \
          Check that `servers` in its `boot.toml` \
          names a running server. If the log says that the certificate is refused, run `eccfg node enroll --replace` \
-         there. To replace a dead machine, do not remove its node. Run `eccfg node token --client --node {NODE}`, or \
+         there. To replace a dead machine, do not remove its node. Run `eccfg node token --node {NODE}`, or \
          `eccfg node replace {NODE}` for a server, and join a blank machine with that token.");
     NODE_UNKNOWN = warn("node-unknown", topic::TARGET,
         "It is unknown whether the agent of a node runs",
@@ -65,6 +65,12 @@ kinds! {
          silence this finding.")
         .reported()
         .sent_after(10);
+    WORKING_COPY_OPEN = warn("working-copy-open", topic::TARGET,
+        "All users of a node can read its copy of the repository",
+        "On {NODE}, add the user of each program that reads there to the group `eccluster-conf`, and restart these \
+         programs. Remove `owner` and `umask` from `boot.toml`. Then run `chgrp eccluster-conf {SUBJECT}`, \
+         `chmod o= {SUBJECT}` and `systemctl reload eccfg-agent`.")
+        .reported();
     CERTIFICATE_EXPIRING = warn("certificate-expiring", topic::CERTIFICATE,
         "A certificate expires within a week, and was not renewed",
         "Start eccfg-agent or ecconfigd on {NODE}. It renews the certificate when it reaches a server. If it runs \

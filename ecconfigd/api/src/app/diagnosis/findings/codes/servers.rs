@@ -110,6 +110,10 @@ kinds! {
     TOKEN_EXPIRING = warn("token-expiring", topic::TOKENS,
         "An API token that a program has used expires within 14 days",
         "Give the program a new token, and then run `eccfg token revoke {SUBJECT}`.");
+    METRICS_OPEN = warn("metrics-open", topic::TOKENS,
+        "The servers of an upgraded cluster still show their metrics without a login",
+        "Run `eccfg token create prometheus --metrics --ttl 365d`, and give the token to Prometheus. From then on, the \
+         metrics need a login.");
     PROVIDER_UNUSABLE = bad("provider-unusable", topic::SETTINGS,
         "A server cannot use the OpenID provider",
         "Start the provider, or correct `[oidc]` and `[outbound]` in `ecconfigd.toml` of {NODE}. The server checks \
