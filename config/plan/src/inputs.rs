@@ -10,7 +10,6 @@ use crate::control::data::DataNames;
 use crate::control::working_copy::ReadPaths;
 use crate::error::unless_mistake;
 use crate::listing::is_shared;
-use crate::tree::NodeTree;
 use crate::{CLUSTER_FILE, Names, PlanError, PlannedFile, Planner, Usage};
 
 /// Answers for the nodes of one subcluster.
@@ -48,7 +47,7 @@ impl<'a> Inputs<'a> {
             let rules = tree.renderer().conf().layers(&format!("{}/{FILE_RULES}", directory.from))?;
             for rules in &rules {
                 found.extend(paths.get(rules).cloned());
-                found.extend(inputs_among(&tree, rules, paths));
+                found.extend(tree.inputs_among(rules, paths));
             }
             for file in self.planner.directory_files(&tree, directory, 0, &Names::All)? {
                 if file.key.usage == Usage::Installed && !self.data.includes(service, &file)? {
@@ -103,15 +102,7 @@ fn sources_among(node: &str, file: &PlannedFile<'_>, paths: &BTreeSet<String>) -
         found.extend(paths.get(CLUSTER_FILE).cloned());
     }
     if file.is_template() {
-        found.extend(inputs_among(&file.tree, source, paths));
+        found.extend(file.tree.inputs_among(source, paths));
     }
     found
-}
-
-/// Returns those of `paths` that a template or a `.files.toml` may read.
-pub(crate) fn inputs_among(tree: &NodeTree<'_>, reader: &str, paths: &BTreeSet<String>) -> Vec<String> {
-    if !tree.is_input(reader, paths) {
-        return Vec::new();
-    }
-    paths.iter().filter(|path| tree.is_input(reader, &BTreeSet::from([(*path).clone()]))).cloned().collect()
 }

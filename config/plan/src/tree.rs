@@ -57,6 +57,14 @@ impl<'a> NodeTree<'a> {
         let names = self.renderer().changed_names(paths.iter().filter(|path| *path != RULES_FILE));
         self.may_read(path, &names)
     }
+
+    /// Returns those of `paths` that a template or a `.files.toml` may read.
+    pub(crate) fn inputs_among(&self, reader: &str, paths: &BTreeSet<String>) -> Vec<String> {
+        if !self.is_input(reader, paths) {
+            return Vec::new();
+        }
+        paths.iter().filter(|path| self.is_input(reader, &BTreeSet::from([(*path).clone()]))).cloned().collect()
+    }
 }
 
 /// Returns the rest of a path below a directory.

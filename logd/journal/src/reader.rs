@@ -12,8 +12,9 @@ use std::time::Duration;
 use crate::error::{JournalError, Result};
 use crate::journal::{Inner, Journal};
 use crate::layout::{self, LogEnd, SegmentHeader, Uuid};
+use crate::metadata::first_value;
 use crate::record::{Kind, Record};
-use crate::senders::StoredSenders;
+use crate::senders::{self, StoredSenders};
 use crate::subscribers::Registry;
 use crate::view::View;
 use crate::walker::{Step, Walker};
@@ -264,7 +265,8 @@ impl Reader {
                     return Ok(Some(Next::Record { sequence, time_us }));
                 }
                 Step::Record { kind: Kind::Metadata, sequence, .. } => {
-                    open.senders.read(sequence, open.walker.payload())
+                    let (records, value) = first_value(open.walker.payload(), senders::KEY).unwrap_or_default();
+                    open.senders.read(sequence, records, value);
                 }
                 Step::Record { .. } => {}
                 Step::Damage { .. } => open.damaged = true,

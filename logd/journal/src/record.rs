@@ -18,7 +18,7 @@
 
 use crate::error::{JournalError, Result};
 use crate::metadata;
-use crate::senders::Senders;
+use crate::senders::{self, Senders};
 
 /// The length of a record's header.
 pub const HEADER_BYTES: usize = 24;
@@ -253,7 +253,10 @@ impl Batch {
         let mut metadata = Vec::new();
         if !self.metadata.is_empty() || !self.senders.is_empty() {
             let mut payload = metadata::head(self.records(), false);
-            self.senders.encode(&mut payload);
+            if !self.senders.is_empty() {
+                metadata::push_entry(&mut payload, senders::KEY, &self.senders.encode());
+                metadata::push_entry(&mut payload, senders::KEY, &[]);
+            }
             self.metadata.iter().for_each(|(key, value)| metadata::push_entry(&mut payload, key, value));
             encode_control(&mut metadata, Kind::Metadata, first, 0, &payload, salt);
         }

@@ -14,9 +14,7 @@
 //!
 //! Non-goal: sending the user to other machines, where its id means nothing.
 
-use crate::metadata;
-
-const KEY: &[u8] = b"senders";
+pub(crate) const KEY: &[u8] = b"senders";
 /// No user has this id.
 const UNKNOWN: u32 = u32::MAX;
 
@@ -47,18 +45,14 @@ impl Senders {
         self.0.clear();
     }
 
-    /// Appends both entries to the head of a metadata record.
-    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
-        if self.is_empty() {
-            return;
-        }
+    /// Returns the value of the first entry.
+    pub(crate) fn encode(&self) -> Vec<u8> {
         let mut value = Vec::new();
         for run in &self.0 {
             value.extend_from_slice(&run.first_index.to_le_bytes());
             value.extend_from_slice(&run.sender.unwrap_or(UNKNOWN).to_le_bytes());
         }
-        metadata::push_entry(out, KEY, &value);
-        metadata::push_entry(out, KEY, &[]);
+        value
     }
 
     fn of(&self, index: u32) -> Option<u32> {
@@ -76,9 +70,8 @@ pub(crate) struct StoredSenders {
 }
 
 impl StoredSenders {
-    /// Replaces them with those of a metadata record, which has the number of its batch's first record.
-    pub(crate) fn read(&mut self, first_sequence: u64, payload: &[u8]) {
-        let (records, value) = metadata::first_value(payload, KEY).unwrap_or_default();
+    /// Replaces them with those of a batch. `value` is that of the first entry.
+    pub(crate) fn read(&mut self, first_sequence: u64, records: u32, value: &[u8]) {
         self.first_sequence = first_sequence;
         self.records = records;
         self.senders.clear();

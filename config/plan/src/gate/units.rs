@@ -7,7 +7,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::credentials::{Precedents, content};
 use super::{FilesError, Mistake};
 use crate::credentials::{Unseen, secret_in_unit};
-use crate::inputs::inputs_among;
 use crate::secrets::exposed_lines;
 use crate::{Comparison, PlannedFile};
 
@@ -35,7 +34,7 @@ impl<'a> UnitSecrets<'a> {
         }
         let source = &after.source.path;
         let changed = self.comparison.changed;
-        let mut inputs = BTreeSet::from_iter(inputs_among(&after.tree, source, changed));
+        let mut inputs = BTreeSet::from_iter(after.tree.inputs_among(source, changed));
         inputs.extend(changed.get(source).cloned());
         Ok(self.have_new_line(inputs)?.then(|| secret_in_unit(source)))
     }

@@ -257,7 +257,7 @@ fn stopped_run(seed: u64, call: usize, bytes: usize) -> (SimulatedFs, History) {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn records_survive_a_kill_at_every_byte() {
     for seed in SEED..SEED + 6 {
         for (number, call) in complete_run(seed).into_iter().enumerate() {
@@ -276,7 +276,7 @@ fn records_survive_power_losses_at_every_call() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn records_of_further_seeds_survive_power_losses() {
     lose_power_at_every_call(SEED + 1..SEED + 12);
 }
