@@ -81,7 +81,7 @@ impl<'a> Change<'a> {
         let mut scope = self.touched(&after)?;
         let mut daemons = self.touched_daemons(&after.tree);
         let reads_working_copy = after.services.iter().any(|service| !service.declared.paths.is_empty());
-        let may_redeclare = self.may_redeclare || first_changed(&after.variable_inputs, self.changed).is_some();
+        let may_redeclare = self.may_redeclare_on(&after);
         if !may_redeclare && !reads_working_copy && scope.is_empty() && daemons.is_empty() {
             return Ok(PlanDiff::default());
         }
@@ -127,16 +127,16 @@ impl<'a> Change<'a> {
 
     /// Returns the services whose plans differ on a node. [`WORKING_COPY`] stands for what the daemons read.
     pub fn services_on(&self, spec: &NodeSpec) -> Result<BTreeSet<String>, FilesError> {
-        Ok(changed_names(&self.diff_or_whole(spec)?, self.changed, |_| false))
-    }
-
-    /// The same, but a service that reads the working copy changes together with it.
-    pub fn services_and_tree_on(&self, spec: &NodeSpec) -> Result<BTreeSet<String>, FilesError> {
-        Ok(changed_names(&self.diff_or_whole(spec)?, self.changed, |diff| !diff.service().declared.paths.is_empty()))
+        Ok(changed_names(&self.diff_or_whole(spec)?, self.changed))
     }
 
     pub(crate) fn changed(&self) -> &'a BTreeSet<String> {
         self.changed
+    }
+
+    /// Whether a node may have other layers or other services than before.
+    pub(crate) fn may_redeclare_on(&self, after: &Node<'a>) -> bool {
+        self.may_redeclare || first_changed(&after.variable_inputs, self.changed).is_some()
     }
 
     fn touched(&self, node: &Node<'a>) -> Result<Scope, FilesError> {
@@ -168,17 +168,10 @@ impl<'a> Change<'a> {
     }
 }
 
-/// Returns the services that differ, and [`WORKING_COPY`] if a document does, or a service that `needs_tree`.
-pub(crate) fn changed_names(
-    diff: &PlanDiff<'_>,
-    changed: &BTreeSet<String>,
-    needs_tree: fn(&ServiceDiff<'_, '_>) -> bool,
-) -> BTreeSet<String> {
-    let mut names = BTreeSet::new();
-    for service in diff.services().into_iter().filter(ServiceDiff::differs) {
-        names.insert(service.service().name().to_owned());
-        names.extend(needs_tree(&service).then(|| WORKING_COPY.to_owned()));
-    }
+/// Returns the services that differ, and [`WORKING_COPY`] if a document does.
+pub(crate) fn changed_names(diff: &PlanDiff<'_>, changed: &BTreeSet<String>) -> BTreeSet<String> {
+    let differing = diff.services().into_iter().filter(ServiceDiff::differs);
+    let mut names: BTreeSet<String> = differing.map(|service| service.service().name().to_owned()).collect();
     let changes_list = changed.iter().any(|path| is_list_of_cidr(path));
     if changes_list || diff.has_other_settings() || diff.daemons().iter().any(DaemonDiff::differs) {
         names.insert(WORKING_COPY.to_owned());

@@ -7,7 +7,7 @@ use config_documents::schema::databases::role_of_password;
 use config_documents::schema::logins::{self, People, Rights};
 use config_documents::schema::migration::Migration;
 
-use crate::{Change, FileDiff, NodeSpec, PlannedFile, ServiceDiff, ServicePlan};
+use crate::{Change, FileDiff, NodeSpec, PlannedFile, ServiceDiff, ServicePlan, generated};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Constraint {
@@ -22,8 +22,15 @@ pub enum Constraint {
 impl Change<'_> {
     /// Returns the services of a node that have such a change.
     pub fn constraints_on(&self, spec: &NodeSpec) -> Result<BTreeMap<String, Constraint>, FilesError> {
-        let diff = self.diff_or_whole(spec)?;
         let mut constraints = BTreeMap::new();
+        // Passwords are generated files. All other constraints come from declarations.
+        let node = self.after().node(spec);
+        let mut sources = node.services.iter().flat_map(|service| service.declared.sources());
+        if !self.may_redeclare_on(&node) && !sources.any(generated::is_directory) {
+            return Ok(constraints);
+        }
+
+        let diff = self.diff_or_whole(spec)?;
         for service in diff.services() {
             let name = service.service().name();
             let stays = diff.after.services.iter().any(|plan| plan.service.name() == name);

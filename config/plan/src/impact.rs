@@ -14,6 +14,8 @@ use crate::{CLUSTER_FILE, Change, FileDiff, NodeSpec, PlanDiff, Usage};
 pub struct Impact {
     /// As [`Change::services_on`] returns them.
     pub services: BTreeSet<String>,
+    /// One of them reads the working copy.
+    pub changes_reader: bool,
     /// Which of `duravip` and `logd` have work on the node, and get another configuration.
     pub daemons: BTreeSet<String>,
     /// Those of them that have no work afterwards, and so need not run.
@@ -39,12 +41,15 @@ impl<'a> Change<'a> {
                 }
             }
         }
+        let services = changed_names(&diff, self.changed());
+        let mut all = diff.services().into_iter().map(|diff| diff.service());
         Ok(Impact {
-            services: changed_names(&diff, self.changed(), |_| false),
+            changes_reader: all.any(|service| !service.declared.paths.is_empty() && services.contains(service.name())),
+            services,
             daemons,
             idle_daemons,
             overridden: overridden(&diff, self.changed()),
-            is_in_layers: self.is_in_layers(spec),
+            is_in_layers: self.changed().iter().any(|path| is_in_layers(&tree, path)),
         })
     }
 

@@ -209,7 +209,7 @@ impl Leader {
     pub fn changes(&self, node: &NodeName, request: &ChangesRequest) -> Result<NodeChanges> {
         let view = self.view();
         let record = &view.nodes[node];
-        let compare = |before: &Heads, after: &Heads| changed_services(&view, record, before, after);
+        let compare = |before: &Heads, after: &Heads| changed_services(&self.state, &view, record, before, after);
         node_changes(&self.state, &view, record, request, compare)
     }
 

@@ -74,7 +74,8 @@ pub(super) fn check(
         };
         checker.check(&change)?;
         // Daemons have documents without any service, and `paths` may name a file at the root.
-        let is_unaffected = |node: &NodeSpec| change.services_on(node).is_ok_and(|services| services.is_empty());
+        let is_unaffected =
+            |node: &NodeSpec| !budget.is_spent() && change.services_on(node).is_ok_and(|services| services.is_empty());
         if !checker.may_differ && checker.unchecked.is_empty() && others.iter().all(is_unaffected) {
             unaffected.insert(subcluster.clone());
         }
@@ -211,7 +212,7 @@ impl<'a> Checker<'a> {
     fn check_lists(&mut self, change: &Change<'a>, spec: &'a NodeSpec) -> Result<Vec<Template<'a>>, FilesError> {
         let mut templates = Vec::new();
         let diff = change.diff_or_whole(spec)?;
-        self.may_differ = self.may_differ || !changed_names(&diff, self.comparison.changed, |_| false).is_empty();
+        self.may_differ = self.may_differ || !changed_names(&diff, self.comparison.changed).is_empty();
         // `services.rs` has checked a document without variables.
         let variable_inputs = &diff.after.variable_inputs;
         if let Some(error) = diff.after.mistake.as_ref().filter(|_| !variable_inputs.is_empty()) {

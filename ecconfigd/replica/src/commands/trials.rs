@@ -110,8 +110,10 @@ impl Trials<'_> {
                 after.insert(repo.clone(), tried.get(&repo).copied().unwrap_or(newest));
                 before.insert(repo, newest);
             }
-            for (node, impact) in nodes.iter().zip(revisions::impacts(&view, &nodes, &before, &after)?) {
-                found.insert(node.name.to_string(), impact.overridden.into_values().collect());
+            for (node, impact) in
+                nodes.iter().zip(revisions::impacts(self.core.replicated().state(), &view, &nodes, &before, &after)?)
+            {
+                found.insert(node.name.to_string(), impact.overridden.values().cloned().collect());
             }
         }
         Ok(found)

@@ -3,6 +3,7 @@
 //! Partial updates and rollouts start from this list. All of it blocks.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 
 use config_documents::DocumentKind;
 use config_plan::{Change, Impact, NodeSpec};
@@ -36,19 +37,33 @@ pub(crate) fn node_changes(
 }
 
 /// Returns the services whose plans differ on a node between two targets.
-pub(crate) fn changed_services(view: &View, node: &NodeRecord, from: &Heads, to: &Heads) -> Result<BTreeSet<String>> {
-    trees::read_change(view, &node.subcluster, from, to, |change| change.services_on(&view.spec(node)))
+pub(crate) fn changed_services(
+    state: &State,
+    view: &View,
+    node: &NodeRecord,
+    from: &Heads,
+    to: &Heads,
+) -> Result<BTreeSet<String>> {
+    Ok(impacts(state, view, &[node], from, to)?.pop().map(|impact| impact.services.clone()).unwrap_or_default())
 }
 
 /// Returns what the step between two targets means for each of these nodes of one subcluster.
-pub(crate) fn impacts(view: &View, nodes: &[&NodeRecord], from: &Heads, to: &Heads) -> Result<Vec<Impact>> {
-    let Some(first) = nodes.first() else { return Ok(Vec::new()) };
-    let paths = trees::changed_paths(view, from, to)?;
-    let before = trees::files(view, &first.subcluster, from)?;
-    let after = trees::files(view, &first.subcluster, to)?;
-    // Without a `cluster.toml` that can be read, no node has a plan.
-    let Ok(change) = Change::new(&before, &after, &paths) else { return Ok(vec![Impact::default(); nodes.len()]) };
-    nodes.iter().map(|node| change.impact_on(&view.spec(node)).map_err(Error::internal)).collect()
+pub(crate) fn impacts(
+    state: &State,
+    view: &View,
+    nodes: &[&NodeRecord],
+    from: &Heads,
+    to: &Heads,
+) -> Result<Vec<Arc<Impact>>> {
+    state.impacts.get(view, nodes, (from, to), |new| {
+        let Some(first) = new.first() else { return Ok(Vec::new()) };
+        let mut impacts: Vec<Impact> = trees::read_change(view, &first.subcluster, from, to, |change| {
+            new.iter().map(|node| change.impact_on(&view.spec(node))).collect()
+        })?;
+        // Where no node has a plan, nothing changes.
+        impacts.resize_with(new.len(), Impact::default);
+        Ok(impacts)
+    })
 }
 
 /// Lists the commits after `from` up to `to`, oldest first. `compare` returns the services that differ between two

@@ -2,14 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use config_documents::{DocumentKind, Files, Overlay, services};
+use config_documents::{DocumentKind, Overlay, services};
+use config_plan::Impact;
 use ec_wire::changes::WORKING_COPY;
 use repos::Oid;
 
 use super::subcluster::{Subcluster, revision_in};
 use crate::entry::{Change, Head, Heads, NodeRecord, Revisions, Stop, Subjects, oldest};
 use crate::error::{Error, Result};
-use crate::revisions::changes::{Commit, commits};
+use crate::revisions::changes::{Commit, commits, impacts};
 use crate::revisions::history::open_changes;
 use crate::revisions::trees::{self, changed_paths};
 use crate::tree_files::in_working_copy;
@@ -28,26 +29,33 @@ impl Subcluster<'_> {
             return Ok(Vec::new());
         }
         let nodes = self.nodes();
-        let lasting_paths = changed_paths(self.view, from, to)?;
-        let lasting = self.subjects_between(&nodes, from, to)?;
-        let counts_readers = self.counts_readers()?;
         let mut changes = Vec::new();
         for (revisions, commit) in &of_people {
-            let mut change = Change { revisions: revisions.clone(), ..Change::default() };
-            let is_all = commit.before == *from && commit.after == *to;
-            change.subjects =
-                if is_all { lasting.clone() } else { self.subjects_between(&nodes, &commit.before, &commit.after)? };
+            let subjects = self.subjects_between(&nodes, &commit.before, &commit.after)?;
+            changes.push(Change { revisions: revisions.clone(), subjects, ..Change::default() });
+        }
+
+        let steps: Vec<&Commit> = of_people.iter().map(|(_, commit)| commit).collect();
+        let with_subjects = changes.iter().filter(|change| !change.subjects.is_empty()).count();
+        let may_cancel = with_subjects > 1 || (with_subjects == 1 && !is_whole_way(&steps, from, to));
+        let lasting = may_cancel.then(|| self.subjects_between(&nodes, from, to)).transpose()?;
+        let counts_readers = self.counts_readers()?;
+        for (change, commit) in changes.iter_mut().zip(steps) {
+            if change.subjects.is_empty() && !counts_readers {
+                continue;
+            }
             let paths = changed_paths(self.view, &commit.before, &commit.after)?;
-            if change.subjects.is_empty() && counts_readers {
-                change.subjects = self.readers(&nodes, (from, to), &(&paths & &lasting_paths))?;
-            } else {
+            if change.subjects.is_empty() {
+                change.subjects = self.readers(&nodes, (from, to), &(&paths & &changed_paths(self.view, from, to)?))?;
+                continue;
+            }
+            if let Some(lasting) = &lasting {
                 change.subjects.retain(|service, node| lasting.contains(service, node));
                 if commit.after != *to && !change.subjects.is_empty() {
                     change.hidden = self.hidden(&change.subjects, &commit.before, to, &paths)?;
                 }
-                change.hidden_by_layer = self.hidden_by_layer(&change.subjects, &commit.before, to, &paths)?;
             }
-            changes.push(change);
+            change.hidden_by_layer = self.hidden_by_layer(&change.subjects, &commit.before, to, &paths)?;
         }
         Ok(changes)
     }
@@ -88,7 +96,12 @@ impl Subcluster<'_> {
         let last_tree = trees::files(self.view, self.name, to)?;
         let earlier_tree = trees::files(self.view, self.name, before)?;
         let without_commit = Overlay::new(&last_tree, &earlier_tree, paths.iter().map(String::as_str));
-        let effective = self.compare(&self.nodes_of(subjects), &without_commit, &last_tree, paths)?;
+        let mut effective = Subjects::default();
+        if let Ok(change) = config_plan::Change::new(&without_commit, &last_tree, paths) {
+            for node in self.nodes_of(subjects) {
+                add_subjects(&mut effective, node, &change.impact_on(&self.view.spec(node)).map_err(Error::internal)?);
+            }
+        }
 
         // The tree without the commit may have no plans. Then no node is ruled out.
         let services: BTreeSet<&str> = effective.by_service().map(|(service, _)| service).collect();
@@ -167,22 +180,10 @@ impl Subcluster<'_> {
 
     /// Returns the subjects of some nodes whose plans differ between two targets.
     pub(super) fn subjects_between(&self, nodes: &[&NodeRecord], from: &Heads, to: &Heads) -> Result<Subjects> {
-        let paths = changed_paths(self.view, from, to)?;
-        let before = trees::files(self.view, self.name, from)?;
-        let after = trees::files(self.view, self.name, to)?;
-        self.compare(nodes, &before, &after, &paths)
-    }
-
-    fn compare(&self, nodes: &[&NodeRecord], before: &dyn Files, after: &dyn Files, paths: &Paths) -> Result<Subjects> {
         let mut subjects = Subjects::default();
-        if paths.is_empty() {
-            return Ok(subjects);
-        }
-        // Without a `cluster.toml` that can be read, no node has a plan.
-        let Ok(change) = config_plan::Change::new(before, after, paths) else { return Ok(subjects) };
-        for node in nodes {
-            for service in change.services_and_tree_on(&self.view.spec(node)).map_err(Error::internal)? {
-                subjects.insert(&service, &node.name);
+        if from != to {
+            for (node, impact) in nodes.iter().zip(impacts(self.state, self.view, nodes, from, to)?) {
+                add_subjects(&mut subjects, node, &impact);
             }
         }
         Ok(subjects)
@@ -205,6 +206,22 @@ impl Subcluster<'_> {
         }
         Ok(readers)
     }
+}
+
+/// A service that reads the working copy changes together with it.
+fn add_subjects(subjects: &mut Subjects, node: &NodeRecord, impact: &Impact) {
+    for service in &impact.services {
+        subjects.insert(service, &node.name);
+    }
+    if impact.changes_reader {
+        subjects.insert(WORKING_COPY, &node.name);
+    }
+}
+
+/// Whether no other commit lies between two targets.
+fn is_whole_way(commits: &[&Commit], from: &Heads, to: &Heads) -> bool {
+    let starts = commits.iter().map(|commit| &commit.before).chain([to]);
+    starts.eq([from].into_iter().chain(commits.iter().map(|commit| &commit.after)))
 }
 
 fn is_document(name: &str) -> bool {

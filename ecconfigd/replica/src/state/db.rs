@@ -24,6 +24,7 @@ use repos::Store;
 use super::checkpoint::remove_deleted_repos;
 use super::database_file::{self, DatabaseFile};
 use super::hashes::Hashes;
+use super::impacts::KnownImpacts;
 use super::inline::{self, Unpacked};
 use super::load::{load_view, open_store, prepare, quarantine_damaged_packs};
 use super::permissions::PermissionsCache;
@@ -104,6 +105,7 @@ pub struct State {
     applied: (AtomicU64, AtomicU64),
     /// What accounts may do.
     pub(super) permissions: PermissionsCache,
+    pub(crate) impacts: KnownImpacts,
     /// See [`State::unstored_bytes`].
     pub(super) unstored: AtomicU64,
 }
@@ -222,6 +224,7 @@ impl State {
             rebuild: AtomicBool::new(false),
             hashes,
             suspects: Mutex::new(suspects),
+            impacts: KnownImpacts::default(),
             data: data.to_owned(),
             view: ArcSwap::from_pointee(view),
             hub,

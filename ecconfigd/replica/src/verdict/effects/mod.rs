@@ -26,11 +26,8 @@ pub use self::verdicts::{Follower, Judged, Scope, Stages};
 use crate::entry::{Head, NodeName, NodeRecord, RepoName};
 use crate::error::{Error, Result};
 use crate::revisions::{self, Heads, Ties};
-use crate::state::{State, View};
+use crate::state::{CompactHeads, REMEMBERED, State, View, compact};
 use crate::verdict::evidence::NodeEvidence;
-
-/// Results of each kind, enough for the waiting revisions of several nodes. With one more, all are forgotten.
-const REMEMBERED: usize = 20_000;
 
 #[derive(Clone, Copy)]
 pub struct Effects<'a> {
@@ -56,25 +53,11 @@ impl Effects<'_> {
     }
 
     pub(crate) fn changed_services(self, node: &NodeRecord, from: &Heads, to: &Heads) -> Result<BTreeSet<String>> {
-        Ok(self.impacts(&[node], from, to)?.pop().map(|impact| impact.services.clone()).unwrap_or_default())
+        revisions::changed_services(self.state, &self.state.view(), node, from, to)
     }
 
-    /// Returns what the step between two targets means for each of these nodes of one subcluster.
     fn impacts(self, nodes: &[&NodeRecord], from: &Heads, to: &Heads) -> Result<Vec<Arc<Impact>>> {
-        let view = self.state.view();
-        let mut results = locked(&self.known.impacts);
-        if results.values().map(HashMap::len).sum::<usize>() > REMEMBERED {
-            results.clear();
-        }
-        let known = results.entry((compact(from), compact(to))).or_default();
-        let declarations = |node: &NodeRecord| view.declarations.get(&node.name).cloned();
-        let is_known =
-            |node: &NodeRecord| known.get(&node.name).is_some_and(|own| own.declarations == declarations(node));
-        let new: Vec<&NodeRecord> = nodes.iter().copied().filter(|node| !is_known(node)).collect();
-        for (node, impact) in new.iter().zip(revisions::impacts(&view, &new, from, to)?) {
-            known.insert(node.name.clone(), KnownImpact { declarations: declarations(node), impact: Arc::new(impact) });
-        }
-        Ok(nodes.iter().map(|node| Arc::clone(&known[&node.name].impact)).collect())
+        revisions::impacts(self.state, &self.state.view(), nodes, from, to)
     }
 
     /// Returns the commits that tie services of a node to a failed one.
@@ -198,15 +181,6 @@ impl Effects<'_> {
     }
 }
 
-/// [`Heads`] in a key. A map allocates space for eleven entries, and each commit that a client follows adds keys.
-type CompactHeads = Vec<(RepoName, Head)>;
-
-fn compact(heads: &Heads) -> CompactHeads {
-    let mut entries = Vec::with_capacity(heads.len());
-    entries.extend(heads.iter().map(|(repo, head)| (repo.clone(), *head)));
-    entries
-}
-
 /// A node, its failed service, and the revisions that it runs, that it has tried, and that are the newest.
 type Failed = (NodeName, Option<String>, [CompactHeads; 3]);
 
@@ -215,16 +189,9 @@ type Held = (NodeName, String, Vec<(String, CompactHeads)>, CompactHeads);
 
 #[derive(Default)]
 pub(crate) struct KnownEffects {
-    impacts: Mutex<HashMap<(CompactHeads, CompactHeads), HashMap<NodeName, KnownImpact>>>,
     blamed: Memo<Failed, Vec<BlamedRevision>>,
     ties: Memo<Held, Ties>,
     used: Memo<(CompactHeads, CompactHeads), bool>,
-}
-
-/// It holds for as long as its own node declares the same. A commit may change the declarations of one node after the other.
-struct KnownImpact {
-    declarations: Option<Arc<Declarations>>,
-    impact: Arc<Impact>,
 }
 
 /// Results by what was compared.
