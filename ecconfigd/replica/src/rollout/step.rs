@@ -187,7 +187,7 @@ impl Subcluster<'_> {
         if let Assessment::Pin(stop, failed, extent) = assessment {
             return self.pin(*stop, &failed, extent);
         }
-        self.follow_queue(observed, may_keep)?;
+        self.follow_queue(&mut rollout, observed, may_keep)?;
         if !self.has_changed() {
             self.forward_own_commits(&nodes)?;
         }
@@ -218,12 +218,13 @@ impl Subcluster<'_> {
     }
 
     /// A queued commit to one of the rollout's subjects restarts it, once, and only in the first ring. Otherwise a queued revert
-    /// pins what it undoes, which must reach no further node.
-    fn follow_queue(&mut self, observed: &Observed, may_keep: MayKeep<'_>) -> Result<()> {
+    /// pins what it undoes, which must reach no further node. Other commits are only noted in `rollout`, the copy with which the
+    /// step goes on, so a stream of them holds no ring back.
+    fn follow_queue(&mut self, rollout: &mut Rollout, observed: &Observed, may_keep: MayKeep<'_>) -> Result<()> {
         let heads = self.heads();
-        let Some(rollout) = self.record.running.as_ref().filter(|rollout| rollout.compared != heads) else {
+        if rollout.compared == heads {
             return Ok(());
-        };
+        }
         let may_restart = rollout.is_open_to_change() && !rollout.is_restart;
         // No rollout begins while nodes roll back.
         let is_postponed = may_restart && is_returning(&self.record);
@@ -239,7 +240,7 @@ impl Subcluster<'_> {
         if let Some(stop) = self.stop_for_revert(rollout)? {
             return self.pin_revisions(stop);
         }
-        if !is_postponed && let Some(rollout) = &mut self.record.running {
+        if !is_postponed {
             rollout.compared = heads;
         }
         Ok(())

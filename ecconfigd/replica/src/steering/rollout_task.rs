@@ -82,7 +82,7 @@ async fn take_steps(core: &Core) {
 }
 
 impl Rollouts<'_> {
-    /// Takes the next step, and returns whether there was one.
+    /// Takes the next step, and returns whether a further one may follow at once.
     async fn take_step(self, memory: &mut Memory, started_ms: u64) -> Result<bool> {
         let led = memory.leads_since.get_or_insert_with(Instant::now).elapsed();
         let unverified_before_ms = (led < self.core.timing().stretch(NODES_RETURN_WITHIN)).then_some(started_ms);
@@ -91,6 +91,8 @@ impl Rollouts<'_> {
         if !rollout::is_due(&view) {
             return Ok(false);
         }
+        // Commits that queue behind a rollout are judged together, like reports.
+        let has_queue = view.rollouts.keys().any(|name| rollout::is_about_to_compare(&view, name));
         let contacts = self.recent_contacts(memory, &view).await;
         let state = self.core.inner.proposer.state.clone();
         let time_ms = self.core.now().time_ms;
@@ -110,7 +112,7 @@ impl Rollouts<'_> {
             Some(Work::Propose(ops)) => {
                 let outcomes = self.core.inner.proposer.propose(ops, Vec::new()).await?;
                 // After a refusal something has changed meanwhile, and it is decided again.
-                Ok(outcomes.iter().all(|outcome| *outcome == Outcome::Done))
+                Ok(!has_queue && outcomes.iter().all(|outcome| *outcome == Outcome::Done))
             }
             Some(Work::Probe(subcluster, nodes)) => {
                 memory.baselines.start(self.core.clone(), subcluster, nodes);
