@@ -352,13 +352,14 @@ fn address_waits_for_its_new_service() {
 fn program_that_crashes_soon_reaches_one_node() {
     let machines = shop_with_an_address();
     let crashing = "mkdir /etc/systemd/system/shop.service.d; cd /etc/systemd/system/shop.service.d
-        printf '[Service]\\nRestart=on-failure\\nExecStart=\\nExecStart=sh /etc/shop/run\\n' > crash.conf
-        echo 'if grep -q crash /etc/shop/conf; then t=4; fi
-        timeout ${t:-0} systemd-socket-activate --accept --inetd --listen 8080 cat' > /etc/shop/run; systemctl daemon-reload";
+        printf '[Service]\\nRestart=always\\nExecStart=\\nExecStart=sh /etc/shop/run\\n' > crash.conf
+        echo 'if grep -q \"crash\\|retire\" /etc/shop/conf; then t=4; fi
+        timeout ${t:-0} systemd-socket-activate --accept --inetd --listen 8080 cat || grep -q retire /etc/shop/conf' > /etc/shop/run; systemctl daemon-reload";
     for node in ["n1", "n2"] {
         machines.run(node, crashing);
     }
     play_on(&machines, "crash_is_pinned_in_the_hold");
+    play_on(&machines, "clean_exit_passes_the_hold");
 }
 
 #[test]

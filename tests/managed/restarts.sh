@@ -99,6 +99,13 @@ crash_is_pinned_in_the_hold() {
   has untouched < said
 }
 
+# The program ends as often, but without an error.
+clean_exit_passes_the_hold() {
+  file shop/conf retire
+  commit | has 'is healthy on 2 nodes'
+  eventually 'test "$(systemctl show --value --property NRestarts shop)" -ge 2'
+}
+
 # Without a hold, the second node gives way as soon as the first has reported.
 restart_shop_by_a_commit() {
   file shop/conf two

@@ -9,6 +9,7 @@
 //! Every other command runs as it is written: one that does not begin with `systemctl`, one with options that
 //! this module does not know, and all of them where systemd does not answer.
 
+pub mod endings;
 pub mod states;
 mod wrappers;
 
@@ -175,6 +176,7 @@ fn adapted_to(command: &UnitReload, units: &[Unit], past: Past) -> Adapted {
 /// What is read of each unit.
 const PROPERTIES: &[&str] = &[
     "NRestarts",
+    "Restart",
     "LoadState",
     "ActiveState",
     "SubState",

@@ -72,12 +72,11 @@ impl Effects {
 
     /// Returns a unit that has crashed since the last call.
     async fn find_crash(&mut self, service: &Service) -> Option<String> {
-        let counted = Crashes::count(&crashes::units_of(service)?).await;
-        let (earlier, at) = self.crashes.insert(service.name.clone(), (counted.clone(), Instant::now()))?;
-        if at.elapsed() > SAME_HOLD {
-            return None;
-        }
-        counted.since(&earlier).cloned()
+        let earlier = self.crashes.remove(&service.name).filter(|(_, at)| at.elapsed() <= SAME_HOLD);
+        let counted = Crashes::count(&crashes::units_of(service)?, earlier.as_ref().map(|(count, _)| count)).await;
+        let crashed = counted.crashed().cloned();
+        self.crashes.insert(service.name.clone(), (counted, Instant::now()));
+        crashed
     }
 
     async fn take_turn(&mut self, service: &str) {

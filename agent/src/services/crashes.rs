@@ -1,12 +1,13 @@
 //! Notices a program that crashes, and that systemd starts again. Between two crashes, it passes every probe.
 //!
-//! systemd counts only the restarts that it has decided itself, so a restart by a person is no crash.
+//! systemd counts only the restarts that it has decided itself, so a restart by a person is no crash. Nor is the restart
+//! of a program that has ended without an error, as a worker does after some jobs.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use agent_core::Service;
-use agent_machine::systemd;
+use agent_machine::systemd::{self, endings};
 use config_plan::reload::UnitReload;
 
 /// A program is in a loop if so many probes within [`LOOP_WINDOW`] find a further crash. Several attempts at one start are fewer.
@@ -27,29 +28,31 @@ pub(crate) struct Crashes(BTreeMap<String, Counted>);
 struct Counted {
     restarts: u32,
     has_failed: bool,
+    /// Since the count before.
+    has_crashed: bool,
 }
 
 impl Crashes {
     /// Leaves out the units that run only now and then. Empty where systemd does not answer.
-    pub(crate) async fn count(command: &UnitReload) -> Self {
+    pub(crate) async fn count(command: &UnitReload, earlier: Option<&Self>) -> Self {
         let units = systemd::show(command).await.unwrap_or_default();
         let mut crashes = Self::default();
         for (name, unit) in command.units.iter().zip(units).filter(|(_, unit)| !unit.is_oneshot()) {
             let restarts = unit.get("NRestarts").parse().unwrap_or_default();
-            crashes.0.insert(name.clone(), Counted { restarts, has_failed: unit.has_failed() });
+            let has_failed = unit.has_failed();
+            let has_crashed = match earlier.and_then(|earlier| earlier.0.get(name)) {
+                None => false,
+                Some(then) if has_failed && !then.has_failed => true,
+                Some(then) => restarts > then.restarts && !endings::were_clean(&unit, restarts - then.restarts).await,
+            };
+            crashes.0.insert(name.clone(), Counted { restarts, has_failed, has_crashed });
         }
         crashes
     }
 
-    /// Returns a unit that has crashed since an earlier count.
-    pub(crate) fn since(&self, earlier: &Self) -> Option<&String> {
-        let has_crashed = |(name, now): &(&String, &Counted)| {
-            earlier
-                .0
-                .get(*name)
-                .is_some_and(|then| now.restarts > then.restarts || (now.has_failed && !then.has_failed))
-        };
-        self.0.iter().find(has_crashed).map(|(name, _)| name)
+    /// Returns a unit that has crashed since the earlier count.
+    pub(crate) fn crashed(&self) -> Option<&String> {
+        self.0.iter().find(|(_, counted)| counted.has_crashed).map(|(name, _)| name)
     }
 
     /// A start by a person or by an update sets systemd's count back.
@@ -67,12 +70,17 @@ pub(super) struct CrashLoop {
 }
 
 impl CrashLoop {
-    /// Takes the count of a probe. Returns the unit that is in a loop.
-    pub(super) fn note(&mut self, counted: Crashes, now: Instant) -> Option<&String> {
+    /// Counts for a probe. Returns the unit that is in a loop.
+    pub(super) async fn find(&mut self, command: &UnitReload) -> Option<&String> {
+        let counted = Crashes::count(command, Some(&self.last)).await;
+        self.note(counted, Instant::now())
+    }
+
+    fn note(&mut self, counted: Crashes, now: Instant) -> Option<&String> {
         if counted.was_reset_since(&self.last) {
             self.found.clear();
         }
-        self.found.extend(counted.since(&self.last).map(|unit| (now, unit.clone())));
+        self.found.extend(counted.crashed().map(|unit| (now, unit.clone())));
         self.last = counted;
         while self.found.len() > LOOP_CRASHES || self.found.front().is_some_and(|(at, _)| now - *at > LOOP_WINDOW) {
             self.found.pop_front();
@@ -100,8 +108,11 @@ mod tests {
         ] {
             let mut watch = CrashLoop::default();
             let mut found = Vec::new();
+            let mut earlier = 0;
             for (probe, restarts) in (0..).zip(counts.clone()) {
-                let counted = Crashes([("shop".to_owned(), Counted { restarts, has_failed: false })].into());
+                let counted = Counted { restarts, has_failed: false, has_crashed: restarts > earlier };
+                earlier = restarts;
+                let counted = Crashes([("shop".to_owned(), counted)].into());
                 if watch.note(counted, start + Duration::from_secs(30 * probe)).is_some() {
                     found.push(probe);
                 }

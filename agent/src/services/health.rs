@@ -25,7 +25,7 @@ use tokio::task::JoinSet;
 
 pub(crate) use self::prober::Prober;
 use super::command::{CommandLine, Role, TERM_GRACE, why_failed};
-use super::crashes::{self, CrashLoop, Crashes};
+use super::crashes::{self, CrashLoop};
 use super::leftover;
 use super::turns::Turns;
 use crate::report::Reporter;
@@ -223,7 +223,7 @@ impl Probe {
 
     /// Returns the state of a service whose program is in a loop of crashes.
     async fn find_loop(&self, crash_loop: &mut CrashLoop) -> Option<ServiceState> {
-        let unit = crash_loop.note(Crashes::count(self.units.as_ref()?).await, Instant::now())?;
+        let unit = crash_loop.find(self.units.as_ref()?).await?;
         Some(ServiceState {
             state: ServiceHealth::Failing,
             reason: Some(format!("the unit {unit} restarts again and again")),
