@@ -39,6 +39,8 @@ preview_shows_what_leaves_with_a_secret() {
   has '--- a/mail/key' < shown
   fails grep 'stays on the machine\|mail/conf' shown
   commit
+  # A rollback may need the files, so the agent removes them only after its report.
+  eventually 'test ! -e a/web/key -a ! -e a/mail/key'
   echo a/{web,mail}/* | has 'a/web/conf a/mail/conf'
   fails grep -r hunter2 a/{web,mail}
 }
