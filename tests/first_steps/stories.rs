@@ -27,7 +27,7 @@ stories! {
     blocking: "release tier",
     blocking_behind_proxy: "release tier",
     changes: "release tier",
-    everyday_jobs: "system tier",
+    everyday_jobs: "release tier",
     joining: "release tier",
     local_services: "release tier",
     logs: "release tier",

@@ -111,7 +111,7 @@ fn keep_promises(seeds: std::ops::Range<u64>) {
 
 #[test]
 fn promises_hold() {
-    keep_promises(0..8);
+    keep_promises(0..4);
     // The failing file was committed while its service had a misspelt directory.
     keep_promises(21..22);
 }
@@ -139,7 +139,7 @@ fn lost_ring_borrows_no_node_that_cannot_testify() {
 #[test]
 #[ignore = "release tier"]
 fn promises_hold_for_many_seeds_0() {
-    keep_promises(8..56);
+    keep_promises(4..56);
 }
 
 #[test]

@@ -236,7 +236,7 @@ fn packed_months_follow_late_and_expired_days() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn results_beyond_memory_need_several_passes() {
     let seed = 99;
     let mut random = Random(seed);

@@ -55,6 +55,7 @@ enum Promise {
 type Checked = Result<(), (Promise, String)>;
 
 const SEEDS: u64 = 1000;
+const QUICK_SEEDS: u64 = 300;
 const EVENTS: usize = 12;
 
 fn play(seed: u64, broken: Option<Promise>) -> Result<(), (Promise, String)> {
@@ -75,7 +76,7 @@ fn keep_promises(seeds: std::ops::Range<u64>) {
 
 #[test]
 fn promises_hold() {
-    keep_promises(0..SEEDS);
+    keep_promises(0..QUICK_SEEDS);
 }
 
 /// One of two replaced packages comes back, and later the other one.
@@ -87,7 +88,7 @@ fn restored_package_stays() {
 #[test]
 #[ignore = "release tier"]
 fn promises_hold_for_many_seeds() {
-    keep_promises(SEEDS..30 * SEEDS);
+    keep_promises(QUICK_SEEDS..30 * SEEDS);
 }
 
 #[test]

@@ -164,10 +164,20 @@ fn add_foreign(data: &mut Vec<u8>, place: usize, new: &str) {
     .into_bytes();
 }
 
-/// The model is the file as it would be if only the other program had changed it.
 #[test]
 fn random_edits_leave_all_other_lines_alone() {
-    for seed in 0..500 {
+    edit_at_random(0..50);
+}
+
+#[test]
+#[ignore = "release tier"]
+fn random_edits_of_many_seeds_leave_other_lines_alone() {
+    edit_at_random(50..500);
+}
+
+/// The model is the file as it would be if only the other program had changed it.
+fn edit_at_random(seeds: std::ops::Range<u64>) {
+    for seed in seeds {
         let mut random = fastrand::Rng::with_seed(seed);
         let mut model = b"first\nm1\nP=1\nsecond\nm2\nm1\nthird\n#C=0\ncentre\nlast\n".to_vec();
         let mut file = File::of(model.clone());

@@ -525,7 +525,7 @@ fn further_seeds_keep_invariants() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn first_seed_range_keeps_invariants() {
     run_seeds(0, seeds(400), run);
 }

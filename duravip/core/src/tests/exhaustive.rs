@@ -251,7 +251,7 @@ fn explore_both_owners(losses: u8, delays: u8, stops: u8, horizon_ms: u64) {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn one_stop_and_one_lost_packet_keep_one_owner() {
     explore_both_owners(1, 0, 1, 110);
 }

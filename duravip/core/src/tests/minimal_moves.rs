@@ -131,7 +131,7 @@ fn first_seeds_move_only_the_failed_members_addresses() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn failures_move_only_the_failed_members_addresses() {
     if let Some(seed) = tiers::setting("DURAVIP_SEED") {
         let (world, result) = failures(seed, true);

@@ -94,11 +94,11 @@ fn play_all(seeds: std::ops::Range<u64>) {
 
 #[test]
 fn invariants_hold() {
-    play_all(0..40);
+    play_all(0..15);
 }
 
 #[test]
 #[ignore = "release tier"]
 fn invariants_hold_for_many_seeds() {
-    play_all(40..2000);
+    play_all(15..2000);
 }
