@@ -13,6 +13,8 @@ pub async fn were_clean(unit: &Unit, runs: u32) -> bool {
     if !matches!(unit.get("Restart"), "always" | "on-success") {
         return false;
     }
+    // A unit that waits for its restart has ended once more than systemd has counted.
+    let runs = runs + u32::from(unit.get("SubState").starts_with("auto-restart"));
     let name = unit.0.get(MEMBER).map_or(unit.get("Id"), String::as_str);
     let argv = [
         "journalctl",

@@ -110,10 +110,8 @@ impl Trials<'_> {
                 after.insert(repo.clone(), tried.get(&repo).copied().unwrap_or(newest));
                 before.insert(repo, newest);
             }
-            for (node, impact) in
-                nodes.iter().zip(revisions::impacts(self.core.replicated().state(), &view, &nodes, &before, &after)?)
-            {
-                found.insert(node.name.to_string(), impact.overridden.values().cloned().collect());
+            for (node, impact) in nodes.iter().zip(revisions::compare_plans(&view, &nodes, &before, &after)?) {
+                found.insert(node.name.to_string(), impact.overridden.into_values().collect());
             }
         }
         Ok(found)

@@ -15,7 +15,7 @@ use super::history::{is_by_cluster, reverted_by};
 use super::trees::{self, Heads, heads_of};
 use super::undoing::{self, has_all_paths};
 use crate::entry::{Head, NodeName, NodeRecord, RepoName, RevisionRecord};
-use crate::error::{Error, Result};
+use crate::error::Result;
 use crate::state::{State, View};
 
 /// The most revisions of one repository that are listed.
@@ -55,15 +55,18 @@ pub(crate) fn impacts(
     from: &Heads,
     to: &Heads,
 ) -> Result<Vec<Arc<Impact>>> {
-    state.impacts.get(view, nodes, (from, to), |new| {
-        let Some(first) = new.first() else { return Ok(Vec::new()) };
-        let mut impacts: Vec<Impact> = trees::read_change(view, &first.subcluster, from, to, |change| {
-            new.iter().map(|node| change.impact_on(&view.spec(node))).collect()
-        })?;
-        // Where no node has a plan, nothing changes.
-        impacts.resize_with(new.len(), Impact::default);
-        Ok(impacts)
-    })
+    state.impacts.get(view, nodes, (from, to), |new| compare_plans(view, new, from, to))
+}
+
+/// The same, without remembering it, and without making others wait.
+pub(crate) fn compare_plans(view: &View, nodes: &[&NodeRecord], from: &Heads, to: &Heads) -> Result<Vec<Impact>> {
+    let Some(first) = nodes.first() else { return Ok(Vec::new()) };
+    let mut impacts: Vec<Impact> = trees::read_change(view, &first.subcluster, from, to, |change| {
+        nodes.iter().map(|node| change.impact_on(&view.spec(node))).collect()
+    })?;
+    // Where no node has a plan, nothing changes.
+    impacts.resize_with(nodes.len(), Impact::default);
+    Ok(impacts)
 }
 
 /// Lists the commits after `from` up to `to`, oldest first. `compare` returns the services that differ between two

@@ -12,7 +12,7 @@ mod ties;
 pub(crate) mod trees;
 pub(crate) mod undoing;
 
-pub(crate) use changes::{changed_services, commit_effects, impacts, is_known, is_used, node_changes};
+pub(crate) use changes::{changed_services, commit_effects, compare_plans, impacts, is_known, is_used, node_changes};
 pub(crate) use history::is_by_cluster;
 pub(crate) use revert::{can_revert, tree_at};
 pub(crate) use ties::Ties;

@@ -31,7 +31,7 @@ pub(crate) fn files(view: &View, name: &RepoName, heads: &Heads) -> Result<Mount
     Ok(Mounted { subcluster: of(name)?, global: of(&RepoName::global())? })
 }
 
-/// Calls `read` with the change between two targets. Without a `cluster.toml` that can be read no node has a plan, and the result
+/// Calls `read` with the change between two targets. Without a valid `cluster.toml` no node has a plan, and the result
 /// is the default.
 pub(crate) fn read_change<T: Default>(
     view: &View,
@@ -43,8 +43,12 @@ pub(crate) fn read_change<T: Default>(
     let paths = changed_paths(view, from, to)?;
     let before = files(view, name, from)?;
     let after = files(view, name, to)?;
-    let Ok(change) = config_plan::Change::new(&before, &after, &paths) else { return Ok(T::default()) };
-    read(&change).map_err(Error::internal)
+    let found = match config_plan::Change::new(&before, &after, &paths) {
+        Ok(change) => read(&change),
+        // A failure of the store says nothing about the plans.
+        Err(error) => error.mistakes().map(|_| T::default()),
+    };
+    found.map_err(Error::internal)
 }
 
 /// The paths that differ between two targets, as in a working copy.
