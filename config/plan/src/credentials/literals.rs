@@ -4,9 +4,9 @@ const MIN_BYTES: usize = 4;
 const MIN_GENERATED_BYTES: usize = 16;
 
 /// Values that choose a behaviour or a source, such as those of `nsswitch.conf`.
-const KEYWORDS: &str = "always ask auto compat default disable disabled empty enable enabled encrypted false file \
-    files hash hashed hidden ignore ldap local never none null optional plain prompt random required sha256 sha512 stdin \
-    string system systemd text true undef undefined unset winbind";
+const KEYWORDS: &str = "always ask auto clear compat crypt default disable disabled empty enable enabled encrypted exop \
+    false file files hash hashed hidden ignore ldap local never none null optional plain prompt random required sha256 \
+    sha512 stdin string system systemd text true undef undefined unset winbind";
 /// With one of these, a value asks to be replaced.
 const PLACEHOLDER_PARTS: &str =
     "changeme changethis dummy example fixme goeshere placeholder redacted replaceme todo xxx";
@@ -102,6 +102,7 @@ fn is_place(value: &str) -> bool {
     let extension = value.split(['.', '?']).skip(1).find(|part| is_among(part, EXTENSIONS));
     ["/", "./", "../", "~/"].iter().any(|start| path.starts_with(start)) && !is_base64
         || value.contains("://")
+        || value.parse::<std::net::SocketAddr>().is_ok()
         || extension.is_some()
 }
 

@@ -80,6 +80,8 @@ fn lines_that_only_mention_passwords_pass() {
         ("a.conf", "url = https://app:{{ secret('db') }}@db/ https://app:password@db/ https://db:8443/a@b"),
         ("a.conf", "token = session\nkey = 9f8a7b6c5d4e3f2a1b0c\nid = AKIAIOSFODNN7EXAMPLE"),
         ("nsswitch.conf", "passwd: files systemd\npasswd: compat"),
+        ("ldap.conf", "pam_password exop\npam_password crypt"),
+        ("stream.conf", "pass 127.0.0.1:8000;"),
         ("common-password", "password required pam_unix.so sha512"),
         ("sudoers", "ops ALL=(root) NOPASSWD: SERVICES2"),
         ("wg0.conf", &format!("PublicKey = {WIREGUARD}")),
