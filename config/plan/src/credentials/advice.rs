@@ -5,41 +5,47 @@ use config_documents::secrets::name_error;
 use config_templates::{EXTENSION, YAML_VARIABLES};
 use ec_wire::GLOBAL;
 
-use super::{Credential, Form, Kind, has_unit_name};
+use super::{Credential, Form, Kind, SecretNames, has_unit_name};
 
 const OUT_OF_UNIT: &str =
     "put the secret into a file of its own, and name that file in EnvironmentFile= or LoadCredential=";
 
 impl Credential {
     /// Returns its refusal. `path` is that of its file in a working copy.
-    pub fn refusal(&self, path: &str) -> Mistake {
+    pub fn refusal(&self, path: &str, names: &mut SecretNames<'_>) -> Mistake {
         let hint = match self.kind {
             Kind::SecretInUnit => OUT_OF_UNIT.to_owned(),
             Kind::PrivateKey => format!(
                 "{}; replace the key if a git host has seen it; if it is meant to be public, list its path under \
                  allow_private_keys in .gate.toml",
-                self.steps(path)
+                self.steps(path, names)
             ),
             Kind::Password(_) => format!(
                 "{}; if it is meant to be public, list its path under allow_passwords in .gate.toml",
-                self.steps(path)
+                self.steps(path, names)
             ),
         };
-        mistake(self.kind, path, self.line).with_hint(hint)
+        self.mistake(path).with_hint(hint)
+    }
+
+    /// Returns its refusal without a hint.
+    pub fn mistake(&self, path: &str) -> Mistake {
+        mistake(self.kind, path, self.line)
     }
 
     /// Like [`refusal`](Self::refusal), for the path in a repository.
-    pub fn refusal_in(&self, repo: &str, path: &str) -> Mistake {
+    pub fn refusal_in(&self, repo: &str, path: &str, names: &mut SecretNames<'_>) -> Mistake {
         let shown = if repo == GLOBAL { format!("{GLOBAL}/{path}") } else { path.to_owned() };
-        Mistake { repo: repo.to_owned(), file: path.to_owned(), ..self.refusal(&shown) }
+        Mistake { repo: repo.to_owned(), file: path.to_owned(), ..self.refusal(&shown, names) }
     }
 
     /// Returns how to make it a secret.
-    fn steps(&self, path: &str) -> String {
+    fn steps(&self, path: &str, names: &mut SecretNames<'_>) -> String {
         let (layer, name_in_layer) = path.split_once('/').unwrap_or(("", path));
         // Most services have the name of their directory.
         let service = name_in_layer.split_once('/').map(|(directory, _)| directory);
-        let name = self.secret_name(service);
+        let name = names.suggest(&self.secret_name(service), self.fingerprint);
+        let name = name.filter(|name| name_error(name).is_none()).unwrap_or_else(|| "NAME".to_owned());
         let group = if matches!(layer, "default" | GLOBAL) { "all" } else { "GROUP" };
         let source = if self.kind == Kind::PrivateKey { "=FILE" } else { "" };
         let command =
@@ -67,8 +73,7 @@ impl Credential {
             Kind::Password(Form::Token) => "token",
             Kind::Password(Form::WireGuard) | Kind::PrivateKey | Kind::SecretInUnit => "key",
         };
-        let name = service.map_or_else(|| noun.to_owned(), |service| format!("{service}-{noun}"));
-        if name_error(&name).is_none() { name } else { "NAME".to_owned() }
+        service.map_or_else(|| noun.to_owned(), |service| format!("{service}-{noun}"))
     }
 }
 

@@ -5,8 +5,8 @@ const MIN_GENERATED_BYTES: usize = 16;
 
 /// Values that choose a behaviour or a source, such as those of `nsswitch.conf`.
 const KEYWORDS: &str = "always ask auto clear compat crypt default disable disabled empty enable enabled encrypted exop \
-    false file files hash hashed hidden ignore ldap local never none null optional plain prompt random required sha256 \
-    sha512 stdin string system systemd text true undef undefined unset winbind";
+    failed false file files hash hashed hidden ignore ldap local never none null optional passed plain prompt random \
+    required sha256 sha512 stdin string system systemd text true undef undefined unset winbind";
 /// With one of these, a value asks to be replaced.
 const PLACEHOLDER_PARTS: &str =
     "changeme changethis dummy example fixme goeshere placeholder redacted replaceme todo xxx";
@@ -75,11 +75,11 @@ fn is_noun(value: &str) -> bool {
     let lower = value.to_ascii_lowercase();
     let Some(rest) = NOUNS.split(' ').find_map(|noun| lower.strip_suffix(noun)) else { return false };
     let is_identifier =
-        rest.ends_with(['_', '.']) && rest.chars().all(|c| c.is_ascii_alphanumeric() || "_.".contains(c));
+        rest.ends_with(['_', '.', '-']) && rest.chars().all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c));
     let is_camel_case = value.starts_with(char::is_lowercase)
         && value[rest.len()..].starts_with(char::is_uppercase)
         && value.chars().all(char::is_alphabetic);
-    rest.is_empty() || is_identifier || is_camel_case || is_among(rest.trim_suffix('-'), DETERMINERS)
+    rest.is_empty() || is_identifier || is_camel_case || is_among(rest, DETERMINERS)
 }
 
 fn is_variable(value: &str) -> bool {

@@ -7,6 +7,7 @@
 mod advice;
 mod assignments;
 mod literals;
+mod names;
 mod passwords;
 #[cfg(test)]
 mod tests;
@@ -20,6 +21,7 @@ use ec_wire::text::encoding::utf16_of;
 use sha2::{Digest as _, Sha256};
 
 pub(crate) use self::advice::{note, secret_in_unit};
+pub use self::names::SecretNames;
 pub use self::passwords::Form;
 pub(crate) use self::units::{has_unit_name, is_unit};
 use crate::private_keys;

@@ -1,3 +1,5 @@
+use config_documents::{Files, MemoryFiles};
+
 use super::*;
 
 const VALUE: &str = "kT4-vq9Lm2-Zx81p";
@@ -82,6 +84,7 @@ fn lines_that_only_mention_passwords_pass() {
         ("nsswitch.conf", "passwd: files systemd\npasswd: compat"),
         ("ldap.conf", "pam_password exop\npam_password crypt"),
         ("stream.conf", "pass 127.0.0.1:8000;"),
+        ("a.yml", "secret: my-tls-secret\npass: passed"),
         ("common-password", "password required pam_unix.so sha512"),
         ("sudoers", "ops ALL=(root) NOPASSWD: SERVICES2"),
         ("wg0.conf", &format!("PublicKey = {WIREGUARD}")),
@@ -130,8 +133,11 @@ fn only_units_may_not_call_secret() {
 
 #[test]
 fn refusal_has_the_commands_and_no_value() {
-    let refusal =
-        |path: &str| find(path, format!("a: 1\ndb_password: {VALUE}").as_bytes())[0].refusal(path).to_string();
+    let refusal = |path: &str| {
+        find(path, format!("a: 1\ndb_password: {VALUE}").as_bytes())[0]
+            .refusal(path, &mut SecretNames::new([]))
+            .to_string()
+    };
     assert_eq!(
         refusal("default/app/db.yml"),
         "default/app/db.yml:2:1: this is a password: once committed, it stays in the history, which every node has; hint: \
@@ -142,4 +148,19 @@ fn refusal_has_the_commands_and_no_value() {
     assert!(
         refusal("web/vars.yml").contains("--group GROUP`, then write \"{{ secret('db-password') }}\" in its place")
     );
+}
+
+#[test]
+fn suggested_name_replaces_no_secret() {
+    let secrets = [(".secrets/app-password.ref.toml", ""), ("global/.secrets/app-password-2.ref.toml", "")];
+    let tree = MemoryFiles::from_texts(secrets);
+    let mut names = SecretNames::new([&tree as &dyn Files]);
+    let path = "default/app/a.env";
+    let urls = format!("A=redis://:{VALUE}@a\nB=redis://:{VALUE}7@b\nC=redis://:{VALUE}@c");
+    let found = find(path, urls.as_bytes());
+    assert_eq!(found.len(), 3);
+    for (credential, name) in found.iter().zip(["app-password-3", "app-password-4", "app-password-3"]) {
+        let refusal = credential.refusal(path, &mut names).to_string();
+        assert!(refusal.contains(&format!("`eccfg secret set {name} --service")), "{refusal}");
+    }
 }

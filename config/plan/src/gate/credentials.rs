@@ -10,7 +10,7 @@ use config_documents::secrets::private_key_line;
 use super::content::MAX_TEXT_BYTES;
 use super::rules::{self, GateRules, Policy};
 use super::{ChangeKind, Collector, Files, FilesError, Mistake, Proposal};
-use crate::credentials::{self, Credential, Kind, Unseen};
+use crate::credentials::{self, Credential, Kind, SecretNames, Unseen};
 
 /// Removes what earlier revisions have from a set.
 pub type SearchHistory<'a> = &'a dyn Fn(&mut Unseen) -> Result<(), FilesError>;
@@ -84,13 +84,14 @@ pub(super) fn check(precedents: Precedents<'_>, collector: &mut Collector) -> Re
     suspects.iter().flat_map(|suspect| &suspect.refusable).for_each(|credential| unseen.insert(credential));
     precedents.search(&mut unseen)?;
 
+    let mut names = SecretNames::new(precedents.proposal.repos.values().map(|repo| repo.files));
     for Suspect { repo, path, mut refusable, note } in suspects {
         refusable.retain(|credential| unseen.contains(credential));
         refusable.dedup_by_key(|credential| credential.line);
         if refusable.is_empty() {
             collector.note(Mistake { repo: repo.to_owned(), ..note });
         }
-        refusable.iter().for_each(|credential| collector.add(credential.refusal_in(repo, path)));
+        refusable.iter().for_each(|credential| collector.add(credential.refusal_in(repo, path, &mut names)));
     }
     Ok(())
 }

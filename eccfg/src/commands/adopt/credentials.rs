@@ -14,7 +14,7 @@ impl Advice {
     pub(super) fn add(&mut self, path: &str, to: &str, data: &[u8]) {
         if let Some(credential) = credentials::find(to, data).first() {
             let copying = format!("to adopt {path}, copy it to {to} in your working copy, and follow the hint there");
-            self.0.push((credential.refusal(to).to_string(), copying));
+            self.0.push((credential.mistake(to).to_string(), copying));
         }
     }
 

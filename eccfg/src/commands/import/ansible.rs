@@ -112,11 +112,13 @@ impl Draft {
 
     /// Names the passwords that were in no vault. The servers refuse them.
     fn note_credentials(&mut self) {
+        let tree = config_documents::Checkout::new(&self.root);
+        let mut names = credentials::SecretNames::new([&tree as &dyn config_documents::Files]);
         for (path, text) in &self.documents {
             let path = path.strip_prefix(&self.root).unwrap_or(path).to_string_lossy();
             let mut found = credentials::find(&path, text.as_bytes());
             found.dedup_by_key(|credential| credential.line);
-            self.layers.notes.extend(found.iter().map(|credential| credential.refusal(&path).to_string()));
+            self.layers.notes.extend(found.iter().map(|credential| credential.refusal(&path, &mut names).to_string()));
         }
     }
 

@@ -3,8 +3,8 @@
 
 use std::collections::HashSet;
 
-use config_documents::{Files as _, Mistake};
-use config_plan::credentials::{self, Credential, Unseen};
+use config_documents::{Files, Mistake};
+use config_plan::credentials::{self, Credential, SecretNames, Unseen};
 use config_plan::gate::CredentialRules;
 use repos::{Change, ObjectKind, Oid, Reader, RepoPath};
 
@@ -52,8 +52,9 @@ pub(super) fn find(
     }
     precedents::search(builder, &mut unseen)?;
 
+    let mut names = SecretNames::new([&present as &dyn Files]);
     let oldest = pushed.iter().rfind(|one| unseen.contains(&one.credential));
-    Ok(oldest.map(|one| (one.commit, one.credential.refusal_in(repo.as_str(), &one.path.to_string()))))
+    Ok(oldest.map(|one| (one.commit, one.credential.refusal_in(repo.as_str(), &one.path.to_string(), &mut names))))
 }
 
 /// Returns the credentials that are refused if they are new, from the tip backwards.
