@@ -97,15 +97,25 @@ impl Reference {
     /// Why a service of a node may not use the secret in a template; `None` if it may.
     pub fn refusal(&self, conf: &NodeConf<'_>, service: &str, template: &str) -> Option<Mistake> {
         let Self { name, grant, .. } = self;
-        let user = if !grant.services.iter().any(|granted| granted == service) {
-            format!("the service {}", ec_wire::text::printable(service))
-        } else if !grant.covers(conf.node(), conf.cluster().groups_of(conf.node())) {
-            "this node".to_owned()
-        } else {
+        let has_service = grant.services.iter().any(|granted| granted == service);
+        let has_node = grant.covers(conf.node(), conf.cluster().groups_of(conf.node()));
+        if has_service && has_node {
             return None;
-        };
+        }
+        let service = ec_wire::text::printable(service);
+        let user = if has_service { "this node".to_owned() } else { format!("the service {service}") };
+
+        // A new grant replaces the old one.
+        let mut command = format!("eccfg secret grant {name}");
+        let services = grant.services.iter().chain((!has_service).then_some(&service));
+        command.extend(services.map(|service| format!(" --service {service}")));
+        command.extend(grant.groups.iter().map(|group| format!(" --group {group}")));
+        command.extend(grant.nodes.iter().map(|node| format!(" --node {node}")));
+        if !has_node {
+            command.push_str(" --node NODE");
+        }
         let mistake = Mistake::whole(template, format!("the secret {name} is not granted to {user}, only to {grant}"));
-        Some(mistake.with_hint(format!("move the template to another layer, or run `eccfg secret grant {name}`")))
+        Some(mistake.with_hint(format!("move the template to another layer, or run `{command}`")))
     }
 }
 
