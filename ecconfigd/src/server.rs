@@ -6,6 +6,7 @@
 
 mod own_certificate;
 mod renewal;
+mod settings;
 mod trust;
 mod upgrade;
 
@@ -171,7 +172,7 @@ impl Server {
     /// Reads `ecconfigd.toml` again and applies the settings that can change at run time. An error changes
     /// nothing.
     pub fn reload(&self) -> Result<Reloaded, LocalError> {
-        let fresh = load_local::<Ecconfigd>(&self.app.core.data_dir().join(CONFIG_FILE))?.unwrap_or_default();
+        let fresh = settings::load(self.app.core.data_dir())?.unwrap_or_default();
         let mut config = self.config();
         let limits = reloadable(&config.limits, &fresh.limits);
         let mut reload =
@@ -316,7 +317,7 @@ fn reloadable(old: &Settings, new: &Settings) -> Settings {
 fn open_data_dir(options: &Options) -> Result<(DirLock, Arc<ReloadingIdentity>, Ecconfigd), StartError> {
     let data = &options.data;
     let no_cluster = || StartError::NoCluster { data: data.clone() };
-    let config = load_local::<Ecconfigd>(&data.join(CONFIG_FILE))?.ok_or_else(no_cluster)?;
+    let config = settings::load(data)?.ok_or_else(no_cluster)?;
     let identity = ReloadingIdentity::load(data.join(IDENTITY_DIR))?;
     let lock = DirLock::acquire(data, &Owner::current("ecconfigd", identity.current().node()))?;
     Ok((lock, identity, config))

@@ -330,7 +330,7 @@ impl Node {
         let addresses = toml::Value::from(urls(&self.servers));
         let rest: String =
             text.lines().filter(|line| !line.starts_with("console = ")).map(|line| format!("{line}\n")).collect();
-        Ok(ec_daemon::os::files::write_atomic(&path, format!("console = {addresses}\n{rest}").as_bytes(), 0o644)?)
+        Ok(ec_daemon::os::files::write_atomic(&path, format!("console = {addresses}\n{rest}").as_bytes(), 0o600)?)
     }
 
     fn start(&self, role: Role) -> anyhow::Result<Child> {

@@ -136,7 +136,7 @@ pub fn save_alarms(service: &Service) {
     let mut state = service.with_alarms(Alarms::saved);
     let (bytes, path) = (state.encode(), service.data.join(ALARMS));
     if !matches!(files::read_limited(&path, MAX_BYTES), Ok(Some(known)) if known == bytes)
-        && let Err(error) = files::write_atomic(&path, &bytes, 0o644)
+        && let Err(error) = files::write_atomic(&path, &bytes, 0o600)
     {
         return report("alarms", &error);
     }
@@ -342,6 +342,8 @@ mod tests {
         settings.version = "1".into();
         service.apply(settings, &|| false).unwrap();
         save_alarms(&service);
+        let mode = std::os::unix::fs::MetadataExt::mode(&dir.path().join(ALARMS).metadata().unwrap());
+        assert_eq!(mode & 0o777, 0o600, "it has the addresses of logins");
         let symptom = service.symptoms().into_iter().find(|symptom| symptom.code == "blocks-not-in-firewall").unwrap();
         let copy = symptom.message.split_once("saved copy ").unwrap().1;
         assert_eq!(std::fs::read(copy).unwrap(), b"{\"blo");

@@ -88,7 +88,7 @@ pub(crate) fn write_config(
     if let Some(advertise) = advertise {
         text.push_str(&format!("advertise = {}        # where the others reach this server\n", quoted(advertise)));
     }
-    files::write_atomic(&data.join(CONFIG_FILE), text.as_bytes(), 0o644)
+    files::write_atomic(&data.join(CONFIG_FILE), text.as_bytes(), 0o600)
 }
 
 /// Writes what the agent and eccfg on this machine need. Returns notes for the user.

@@ -67,10 +67,7 @@ pub(super) fn restore(
     if !chosen.is_empty() {
         let path = data.join(CONFIG_FILE);
         let addresses = files::read_text(&path).map_err(|source| RestoreError::Io { path: path.clone(), source })?;
-        let has_proxy = chosen.get("outbound").is_some_and(|outbound| outbound.get("proxy").is_some());
-        let has_secret_url = chosen.contains_key("webhook") || chosen.contains_key("heartbeat");
-        let mode = if has_secret_url || has_proxy { 0o600 } else { 0o644 };
-        files::write_atomic(&path, format!("{addresses}\n{chosen}").as_bytes(), mode)?;
+        files::write_atomic(&path, format!("{addresses}\n{chosen}").as_bytes(), 0o600)?;
     }
     Ok(outcome)
 }
