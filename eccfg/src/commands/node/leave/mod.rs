@@ -438,5 +438,8 @@ fn show(outcome: &Outcome, ui: &mut Ui) -> Result<(), CommandError> {
             ui.line(format!("  {}", path.display()))?;
         }
     }
+    if outcome.ending.is_some() {
+        ui.line("The services keep their files. Before you give the machine away, rotate the secrets in those.")?;
+    }
     Ok(())
 }
