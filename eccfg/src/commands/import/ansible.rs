@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use config_documents::location::KeyPath;
 use config_documents::schema::cluster::{RawCluster, RawNode};
 use config_documents::secrets::{Reference, path_of};
+use config_documents::{DirFiles, Files};
 use config_plan::credentials;
 use config_plan::templates::{Dialect, Edition, NEWEST_RULES, RULES_FILE, Rules};
 use ec_wire::SecretGrant;
@@ -112,8 +113,8 @@ impl Draft {
 
     /// Names the passwords that were in no vault. The servers refuse them.
     fn note_credentials(&mut self) {
-        let tree = config_documents::Checkout::new(&self.root);
-        let mut names = credentials::SecretNames::new([&tree as &dyn config_documents::Files]);
+        let tree = DirFiles::new(&self.root);
+        let mut names = credentials::SecretNames::new([&tree as &dyn Files]);
         for (path, text) in &self.documents {
             let path = path.strip_prefix(&self.root).unwrap_or(path).to_string_lossy();
             let mut found = credentials::find(&path, text.as_bytes());
