@@ -128,9 +128,10 @@ node_leaves() {
   eccfg node list | cut -d ' ' -f 1 | xargs | has 'NODE n1'
 }
 
-password_is_only_in_private_files() {
+# password_is_only_in MODES: those of the files that have it.
+password_is_only_in() {
   grep -rl "$PASSWORD" dmz alice n1 refusal --exclude net --devices=skip > found
-  test "$(xargs stat -c %a < found | xargs)" = '600 600'
+  test "$(xargs stat -c %a < found | xargs)" = "$1"
 }
 
 set_up_machines
@@ -144,5 +145,6 @@ daemon_subscribes
 user_logs_in_and_uses_git
 agent_follows_another_proxy
 certificate_is_renewed
+password_is_only_in '600 600'
 node_leaves
-password_is_only_in_private_files
+password_is_only_in 600

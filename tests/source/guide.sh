@@ -143,7 +143,7 @@ after_section() {
       shop_node web3 default
       is web3 healthy
       eventually '! cmp former-secret web2/shop/db.conf'
-      eccfg rollout --repo staging | has 'shop stays at r5'
+      eccfg rollout --repo staging | has 'shop stays at r4'
       cp web2/shop/db.conf rotated-secret
       ;;
   esac
