@@ -94,9 +94,11 @@ pub(crate) fn undone_later(
             continue;
         }
         // Every deletion returns a file to a state that it once had.
-        let is_claimed = Revert::is_claimed_by(&record.message);
-        let floor = if is_claimed { record.revision.saturating_sub(SEARCHED) } else { after };
-        let mut undone = undone_by(state, view, record, floor)?;
+        let mut undone = if Revert::is_claimed_by(&record.message) {
+            undone_by(state, view, record, record.revision.saturating_sub(SEARCHED))?
+        } else {
+            undone_among(state, view, record, (after, upto))?
+        };
         undone.extend(reverting_parts(state, view, record)?.into_iter().flat_map(|(_, undone)| undone));
         undone.retain(|revision| after < *revision && *revision <= upto);
         found.extend(undone.into_iter().map(|revision| (revision, describe(record, revision))));
@@ -152,11 +154,16 @@ fn describe(revert: &RevisionRecord, undone: u64) -> String {
 
 /// The revisions after `floor` that a revision undoes, oldest first; none if it is no revert. Blocks.
 pub(crate) fn undone_by(state: &State, view: &View, record: &RevisionRecord, floor: u64) -> Result<Vec<u64>> {
+    undone_among(state, view, record, (floor, u64::MAX))
+}
+
+/// The same, without looking for the inverse of a revision after `upto`.
+fn undone_among(state: &State, view: &View, record: &RevisionRecord, (floor, upto): (u64, u64)) -> Result<Vec<u64>> {
     let earlier = state.revisions(&record.repo, floor.max(1), record.revision - 1).map_err(Error::internal)?;
     let known = view.repos.get(&record.repo).ok_or_else(|| Error::no_repo(&record.repo))?;
     let mut draft = Draft::new(&known.store).map_err(Error::internal)?;
     let Some(previous) = earlier.last() else { return Ok(Vec::new()) };
-    search(&mut draft, (previous.commit, record.commit), &earlier).map_err(Error::internal)
+    search(&mut draft, (previous.commit, record.commit), &earlier, upto).map_err(Error::internal)
 }
 
 /// Whether the next revision of a repository, which only a draft has, would be a revert. Blocks.
@@ -166,7 +173,7 @@ pub(crate) fn would_undo(state: &State, view: &View, draft: &mut Draft, repo: &R
     }
     let earlier = state.revisions(repo, next.revision.saturating_sub(SEARCHED).max(1), next.revision - 1)?;
     let Some(previous) = earlier.last() else { return Ok(false) };
-    let undone = search(draft, (previous.commit, next.commit), &earlier).map_err(Error::internal)?;
+    let undone = search(draft, (previous.commit, next.commit), &earlier, u64::MAX).map_err(Error::internal)?;
     is_revert_of(state, view, repo, &undone)
 }
 
@@ -183,7 +190,7 @@ fn reverting_parts(state: &State, view: &View, record: &RevisionRecord) -> Resul
     let earlier = state.revisions(repo, revision.saturating_sub(SEARCHED).max(1), revision - 1)?;
     let (mut draft, mut found) = (Draft::new(store).map_err(Error::internal)?, Vec::new());
     for (parent, commit) in claims.into_iter().take(PARTS) {
-        let undone = search(&mut draft, (parent, commit), &earlier).map_err(Error::internal)?;
+        let undone = search(&mut draft, (parent, commit), &earlier, u64::MAX).map_err(Error::internal)?;
         if let Some(after) = undone.first().map(|oldest| oldest - 1) {
             let (commit, replaced) = (commit.to_string(), parent.to_string());
             found.push((Revert { revision: *revision, after, commit, replaced }, undone));
@@ -206,8 +213,14 @@ fn claims(reader: &Reader, from: Oid, to: Oid) -> Result<Vec<(Oid, Oid)>, repos:
     Ok(claims)
 }
 
-/// The revisions that the step from one commit to another undoes.
-fn search(draft: &mut Draft, (from, to): (Oid, Oid), earlier: &[RevisionRecord]) -> Result<Vec<u64>, repos::Error> {
+/// The revisions that the step from one commit to another undoes. The inverse of a revision costs a merge, and is tried only
+/// up to `upto`.
+fn search(
+    draft: &mut Draft,
+    (from, to): (Oid, Oid),
+    earlier: &[RevisionRecord],
+    upto: u64,
+) -> Result<Vec<u64>, repos::Error> {
     let Some(RevisionRecord { repo, .. }) = earlier.first() else { return Ok(Vec::new()) };
     let replaced = draft.tree_of(from)?;
     let result = draft.tree_of(to)?;
@@ -232,14 +245,16 @@ fn search(draft: &mut Draft, (from, to): (Oid, Oid), earlier: &[RevisionRecord])
         if has_results(draft, without, &BTreeMap::new(), &changes)? {
             return Ok(steps.iter().map(|step| step.record.revision).collect());
         }
-        // Conflicts in files that the revision leaves alone do not matter.
-        let inverse = draft.merge(Some(with), replaced, without, &MergeMode::Ours)?;
-        let sides = Sides { base: Some(with), newest: replaced, changed: without };
-        let resolved = resolve_variables(draft, repo, sides, &inverse.conflicts)?;
-        if let Some(inverse) = inverse.tree
-            && has_results(draft, inverse, &resolved, &changes)?
-        {
-            return Ok(vec![candidate.revision]);
+        if candidate.revision <= upto {
+            // Conflicts in files that the revision leaves alone do not matter.
+            let inverse = draft.merge(Some(with), replaced, without, &MergeMode::Ours)?;
+            let sides = Sides { base: Some(with), newest: replaced, changed: without };
+            let resolved = resolve_variables(draft, repo, sides, &inverse.conflicts)?;
+            if let Some(inverse) = inverse.tree
+                && has_results(draft, inverse, &resolved, &changes)?
+            {
+                return Ok(vec![candidate.revision]);
+            }
         }
         if let Some(entries) = &entries
             && has_results(draft, without, &BTreeMap::new(), other_changes())?
