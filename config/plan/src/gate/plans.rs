@@ -20,9 +20,10 @@ use super::rendered::RenderedSyntax;
 use super::units::UnitSecrets;
 use super::{Collector, Context, Files, FilesError, GLOBAL, Mistake, Proposal, ProposedRepo};
 use crate::change::{changed_names, first_changed, may_redeclare};
+use crate::daemons::DAEMONS;
 use crate::error::unless_mistake;
 use crate::listing::Listings;
-use crate::tree::below;
+use crate::tree::{below, name_in_layer};
 use crate::{Change, Comparison, FileDiff, Names, NodeSpec, PlanDiff, PlanError, PlannedFile, Service, Usage};
 
 /// Returns the subclusters in which it has found that no plan differs.
@@ -73,9 +74,11 @@ pub(super) fn check(
             may_differ: false,
         };
         checker.check(&change)?;
-        // Daemons have documents without any service, and `paths` may name a file at the root.
-        let is_unaffected =
-            |node: &NodeSpec| !budget.is_spent() && change.services_on(node).is_ok_and(|services| services.is_empty());
+        // `paths` may name a file at the root. A daemon's document nearly always differs, and merging it costs much.
+        let has_document = changed.iter().any(|path| is_of_daemon(path));
+        let is_unaffected = |node: &NodeSpec| {
+            !has_document && !budget.is_spent() && change.services_on(node).is_ok_and(|services| services.is_empty())
+        };
         if !checker.may_differ && checker.unchecked.is_empty() && others.iter().all(is_unaffected) {
             unaffected.insert(subcluster.clone());
         }
@@ -134,6 +137,10 @@ pub(super) fn changed_paths(own: &ProposedRepo<'_>, global: Option<&ProposedRepo
 fn in_working_copy(subcluster: &str, paths: &BTreeMap<String, Vec<String>>) -> BTreeSet<String> {
     let global = paths.get(GLOBAL).into_iter().flatten().map(|path| format!("{GLOBAL}/{path}"));
     paths.get(subcluster).into_iter().flatten().cloned().chain(global).collect()
+}
+
+fn is_of_daemon(path: &str) -> bool {
+    DAEMONS.iter().any(|kind| name_in_layer(path) == Some(kind.file_name()))
 }
 
 /// Other files at the root of a repository are in no layer.
