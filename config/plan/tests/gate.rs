@@ -356,7 +356,8 @@ fn nodes_with_equal_layers_are_validated_once() {
     let reads = cluster.repos["default"].reads.borrow();
     let of_shared = reads.iter().filter(|path| *path == "default/duravip.toml").count();
     assert_eq!(of_shared, 3, "once for each stage of the gate, and not for each node");
-    assert!(reads.iter().all(|path| path.ends_with("/duravip.toml")), "nothing else is read: {reads:?}");
+    let others: Vec<&String> = reads.iter().filter(|path| !path.ends_with("/duravip.toml")).collect();
+    assert_eq!(others, ["default/cluster.toml"], "only the planner reads another file, once for all nodes");
     drop(reads);
 
     // Each node has a layer of its own, with the same content: validating each would take minutes.
