@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """What `eccfg wait` costs the leader with many nodes: benches/wait_cost.py BINARY... [--nodes 300]
 
-Each binary runs one server on the loopback address. The nodes are managed and have five services. They only report, within
-three seconds of each commit. The cost of a wait is the server's processor time for a commit with one, less that without.
+Each binary runs one server on the loopback address. The nodes are managed and have five services. They are in one ring, and
+only report, within three seconds of each commit. The cost of a wait is the server's processor time for a commit with one, less that without.
 """
 
 import argparse
@@ -35,6 +35,7 @@ class Cluster:
             "ECCLUSTER_CONFIG": str(root / "etc"),
             "ECCLUSTER_RUN": str(root / "run"),
             "ECCFG_SERVER": f"https://127.0.0.1:{self.port}",
+            "ECCFG_WAIT": "no",
             "ECCFG_CA": str(root / "data/ca.pem"),
         }
         self.run("ecconfigd", "init", "--data", "data", "--node", "n1", "--listen", f"127.0.0.1:{self.port}")
@@ -98,8 +99,11 @@ class Cluster:
         return (int(fields[13]) + int(fields[14])) / os.sysconf("SC_CLK_TCK")
 
     def cost_s(self, text: str, is_awaited: bool) -> float:
+        former = self.target()["repos"]
         self.commit(f"default/{SERVICES[0]}/conf", text)
-        target = self.target()
+        # The rollout begins after the commit.
+        while (target := self.target())["repos"] == former:
+            time.sleep(0.05)
         before = self.processor_s()
         wait = self.start("eccfg", "wait", str(target["repos"]["default"]["revision"])) if is_awaited else None
         self.report(target)
@@ -109,6 +113,7 @@ class Cluster:
 
 def measure(cluster: Cluster, nodes: int) -> str:
     cluster.await_ready()
+    cluster.commit(".rollout.toml", "[[ring]]\n")
     for service in SERVICES:
         cluster.commit(f"default/{service}/conf", "first")
     table = "[service.{0}]\ninstall = [{{ from = '{0}', to = '/etc/{0}' }}]\nreload = ['true']\n"
