@@ -179,7 +179,7 @@ pub(crate) fn changed_names(diff: &PlanDiff<'_>, changed: &BTreeSet<String>) -> 
     names
 }
 
-fn is_list_of_cidr(path: &str) -> bool {
+pub(crate) fn is_list_of_cidr(path: &str) -> bool {
     path.split_once('/').is_some_and(|(_, name)| name.starts_with("cidr/"))
 }
 

@@ -19,7 +19,7 @@ use super::nodes::in_repo;
 use super::rendered::RenderedSyntax;
 use super::units::UnitSecrets;
 use super::{Collector, Context, Files, FilesError, GLOBAL, Mistake, Proposal, ProposedRepo};
-use crate::change::{changed_names, first_changed, may_redeclare};
+use crate::change::{changed_names, first_changed, is_list_of_cidr, may_redeclare};
 use crate::daemons::DAEMONS;
 use crate::error::unless_mistake;
 use crate::listing::Listings;
@@ -51,6 +51,14 @@ pub(super) fn check(
         let members = nodes.iter().filter(|node| node.subcluster == *subcluster).cloned();
         let needs_check = may_affect_plans(&changed);
         let (nodes, others): (Vec<_>, Vec<_>) = members.partition(|node| needs_check && !node.declarations.is_empty());
+        let has_document = changed.iter().any(|path| is_of_daemon(path));
+        let is_for_services =
+            !has_document && !may_redeclare(&changed) && !changed.iter().any(|path| is_list_of_cidr(path));
+        // That saves the planner, a tenth of a small commit.
+        if is_for_services && nodes.iter().chain(&others).all(|node| node.declarations.is_empty()) {
+            unaffected.insert(subcluster.clone());
+            continue;
+        }
         let after = Mounted { subcluster: own.files, global: global.files };
         let former_own = with_former_tree(own, former_trees.get(subcluster).copied());
         let former_global = with_former_tree(global, former_trees.get(GLOBAL).copied());
@@ -75,7 +83,6 @@ pub(super) fn check(
         };
         checker.check(&change)?;
         // `paths` may name a file at the root. A daemon's document nearly always differs, and merging it costs much.
-        let has_document = changed.iter().any(|path| is_of_daemon(path));
         let is_unaffected = |node: &NodeSpec| {
             !has_document && !budget.is_spent() && change.services_on(node).is_ok_and(|services| services.is_empty())
         };
