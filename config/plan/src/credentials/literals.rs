@@ -68,6 +68,7 @@ fn is_placeholder(value: &str) -> bool {
         || !looks_generated(value) && PLACEHOLDER_PARTS.split(' ').any(|part| letters.contains(part))
         || letters.starts_with("your")
         || is_noun(value)
+        || is_name_of_secret(value)
 }
 
 /// Whether a value only says what it stands for, as `mypassword` and `vault_db_password` do.
@@ -75,11 +76,18 @@ fn is_noun(value: &str) -> bool {
     let lower = value.to_ascii_lowercase();
     let Some(rest) = NOUNS.split(' ').find_map(|noun| lower.strip_suffix(noun)) else { return false };
     let is_identifier =
-        rest.ends_with(['_', '.', '-']) && rest.chars().all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c));
+        rest.ends_with(['_', '.']) && rest.chars().all(|c| c.is_ascii_alphanumeric() || "_.".contains(c));
     let is_camel_case = value.starts_with(char::is_lowercase)
         && value[rest.len()..].starts_with(char::is_uppercase)
         && value.chars().all(char::is_alphabetic);
-    rest.is_empty() || is_identifier || is_camel_case || is_among(rest, DETERMINERS)
+    rest.is_empty() || is_identifier || is_camel_case || is_among(rest.trim_suffix('-'), DETERMINERS)
+}
+
+/// Such as `my-tls-secret`. More words are a passphrase.
+fn is_name_of_secret(value: &str) -> bool {
+    value.ends_with("-secret")
+        && value.split('-').count() <= 3
+        && value.chars().all(|c| c.is_ascii_lowercase() || c == '-')
 }
 
 fn is_variable(value: &str) -> bool {

@@ -20,6 +20,8 @@ fn literal_values_are_found_in_every_syntax() {
         ("a.toml", "secret = 'VALUE'"),
         ("a.ini", "password = hunter2"),
         ("a.ini", "password = sesame"),
+        ("a.ini", "password = VALUE-key"),
+        ("a.ini", "password = correct-horse-battery-secret"),
         ("a.ini", "password = Pa$$w0rd(1"),
         ("a.env", "export PGPASSWORD=VALUE"),
         ("a.env", "API_TOKEN=9f8a7b6c5d4e3f2a1b0c"),
